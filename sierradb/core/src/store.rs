@@ -238,8 +238,8 @@ impl Store {
         self.running.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns the directory lock, for work that must finish before another process opens the directory. Returns `None`
-    /// once the store is closing.
+    /// Returns a reference to the directory lock. Holding it keeps other processes from opening the directory until the
+    /// caller's work is done. Returns `None` once the store is closing.
     fn dir_lock(&self) -> Option<Arc<DirLock>> {
         let lock = self.lock.lock().unwrap_or_else(PoisonError::into_inner).clone();
         lock.filter(|_| !self.is_closing.load(Ordering::Acquire))
@@ -272,7 +272,7 @@ impl Store {
             .filter(|_| partition.get() < self.settings.partition_count)
     }
 
-    /// Like `bucket`, but also accepts a hidden partition.
+    /// Like `bucket`, but also accepts a hidden partition, which stores a bucket's internal log records.
     fn bucket_with_hidden(&self, partition: PartitionId) -> Option<Cow<'_, Arc<Bucket>>> {
         let number = partition.get();
         let id = number.checked_rem(self.settings.bucket_count)?;
@@ -384,8 +384,8 @@ impl Store {
 
 impl Drop for Store {
     fn drop(&mut self) {
-        // As in a crash, nothing is written here. The tasks hold no reference to the store, so they are cancelled
-        // explicitly.
+        // Cancel the tasks explicitly: they hold no reference to the store, so they would not notice the drop. Nothing
+        // is flushed, and the next startup recovers as after a crash.
         self.stop.cancel();
         self.cache.clear();
         self.buckets().iter().for_each(|bucket| bucket.is_dropped.store(true, Ordering::Release));

@@ -63,7 +63,7 @@ pub(crate) async fn keep_compacting(
     }
 }
 
-/// The search for segments to compact in one bucket.
+/// The compaction task's state for one bucket: its gain estimates and its progress through the sealed segments.
 #[derive(Default)]
 struct Survey {
     bucket: Weak<Bucket>,
@@ -71,7 +71,7 @@ struct Survey {
     examined: BTreeMap<u64, Examined>,
     /// For each segment that has changed since it was examined, the time when the change was first seen.
     changed_at: BTreeMap<u64, Mono>,
-    /// The position of the next segment to look at.
+    /// The index, in the list of sealed segments, of the next segment to examine.
     next: usize,
     /// Whether the current pass over the bucket's segments has estimated or compacted any segment.
     has_worked: bool,
@@ -85,7 +85,7 @@ struct Examined {
     final_count: u64,
     generation: u64,
     gain_percent: u64,
-    /// The free disk space at the last attempt, if that attempt failed for lack of space.
+    /// The free disk space at the last compaction attempt, if that attempt failed for lack of space.
     too_little_bytes: Option<u64>,
 }
 

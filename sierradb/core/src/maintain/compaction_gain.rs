@@ -45,8 +45,8 @@ pub(super) async fn gain_percent(
     let stored_len = segment.file.view.compacted().map(|it| it.stored_len());
     let trial = Trial { bucket, is_compacted: stored_len.is_some() };
     let mut gain = trial.gain_bytes(&trimmed, EventFlags::COMPACTED).await?;
-    // In an uncompacted file, the remaining events can also free space: they contain compressible filler if they were
-    // erased, or compacted on another replica.
+    // Also estimate the gain from the events that are not permanently trimmed. Those that were erased, or compacted on
+    // another replica, contain filler bytes, which shrink when the file is first compressed.
     if stored_len.is_none() {
         gain += trial.gain_bytes(&others, EventFlags::NONE).await?;
     }
@@ -127,7 +127,8 @@ impl Blocks {
     }
 }
 
-/// Returns the bytes of one event on disk, and whether it is redacted. The first event includes the headers of its frame.
+/// Returns the on-disk bytes of the event at `sequence`, and whether the event is redacted. For the first event of a
+/// frame, the bytes include the frame and transaction headers.
 fn stored_event(frame: &Frame, sequence: u64) -> Result<(Vec<u8>, bool), Failure> {
     let (mut start, mut end) = (0, FRAME_HEADER_LEN + TRANSACTION_HEADER_LEN);
     for (event, own) in event_keys(frame)?.1.zip(frame.header.first_sequence..) {

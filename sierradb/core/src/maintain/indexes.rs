@@ -21,7 +21,7 @@ use crate::index::file::page::Keys;
 use crate::index::file::pages::IndexError;
 use crate::index::lookup::sources::Index;
 
-/// The sealed indexes of all buckets of a store.
+/// The shared state of the task that maintains the indexes of sealed segments in all buckets.
 #[derive(Debug)]
 pub(crate) struct Indexes {
     pub(super) io: Io,
@@ -165,7 +165,7 @@ impl Indexes {
         bytes / self.buckets.len().max(1) as u64
     }
 
-    /// Waits for a change, or until `retry`.
+    /// Waits until `changed` is notified, or until the time `retry` if one is given.
     pub(super) async fn wait(&self, changed: Notified<'_>, retry: Option<Mono>) {
         let Some(retry) = retry else { return changed.await };
         tokio::select! {

@@ -26,7 +26,8 @@ pub(super) async fn save(bucket: &Bucket, dir: &Path, is_closing: bool) {
     if bucket.is_read_only() {
         return;
     }
-    // Register the build for all segments, because erasing tags from any segment deletes `unsealed.sdx`.
+    // Register this save as an index build that covers all segments. Erasing tags from any segment deletes
+    // `unsealed.sdx`, and must not overlap with writing that file.
     let Some(_build) = begin_build(bucket, Span { first: 0, last: u64::MAX }, &Shutdown::new())
     else {
         return;
@@ -50,7 +51,7 @@ pub(super) async fn save(bucket: &Bucket, dir: &Path, is_closing: bool) {
     }
 }
 
-/// Restores the index of each unsealed segment that has none. Never ends.
+/// Restores the secondary index of each unsealed segment that lacks one. Never returns.
 pub(super) async fn keep_restoring(indexes: &Indexes) {
     let (mut retries, clock) = (Retries::default(), indexes.io.clock());
     loop {
@@ -76,7 +77,8 @@ pub(super) async fn keep_restoring(indexes: &Indexes) {
     }
 }
 
-/// Loads the saved index, and scans the frames after it.
+/// Restores the secondary index of unsealed segment `number`: loads the saved index, then indexes the frames written
+/// since the save.
 async fn restore(
     indexes: &Indexes,
     OpenBucket { bucket, dir, .. }: &OpenBucket,

@@ -1,8 +1,8 @@
-//! Builds the [runs](crate::index::file::run) that are due, one at a time, and removes unused run files.
+//! Builds merged index files ([runs](crate::index::file::run)), one at a time, and deletes unused ones.
 //!
-//! A run is written, synced and renamed, and then atomically replaces its inputs. Only then are the smaller runs
-//! removed. The segment numbers determine which runs are due, so no other state is stored. After a crash, the widest
-//! runs that match their segments are used.
+//! A run is written, synced and renamed, and then atomically replaces the indexes that it was merged from. Only then
+//! are the smaller runs deleted. The segment numbers determine which runs to build, so no other state is stored. After
+//! a crash, startup uses the widest runs that still match their segments.
 
 use std::cmp::Reverse;
 use std::error::Error;

@@ -74,8 +74,8 @@ impl Notes {
     }
 }
 
-/// Returns the end of a bucket's committed, durable log. Returns `None` for a corrupt log, whose real end is further
-/// on.
+/// Returns the end of a bucket's committed, durable log. Returns `None` if corruption prevented loading the whole log,
+/// because the real end is then unknown.
 fn end_of(bucket: &Bucket) -> Option<End> {
     let events = bucket.next_sequences().iter().sum(); // read first, so that it is a lower bound
     let segments = bucket.segment_set.read();
@@ -111,8 +111,8 @@ async fn is_sound(segment_set: &SegmentSet, segment: u64, offset: u64) -> bool {
         let mut files = live.chain(segments.sealed.iter().map(|it| &it.file));
         match files.find(|file| file.number == segment) {
             Some(file) => file.clone(),
-            // The segment is not open. If corruption cut the log short, the segment lies beyond it and stays listed.
-            // Otherwise the segment no longer exists.
+            // The segment is not open. If loading the log stopped early at corruption, the segment was never loaded, so
+            // keep reporting it as corrupt. Otherwise the segment no longer exists.
             None => return segments.damage.is_none(),
         }
     };

@@ -75,23 +75,23 @@ pub(crate) async fn keep_redacting(
     }
 }
 
-/// Tracks when one bucket's next redaction round and next save of its removal bitmaps are due.
+/// Tracks when to redact a bucket's next batch of erased events, and when to save its removal bitmaps.
 #[derive(Default)]
 struct Schedule {
     bucket: Weak<Bucket>,
-    /// After a failed redaction round: the time of the retry, and the current backoff delay.
+    /// The time of the next attempt and the current backoff delay, if redacting the last batch failed.
     retry: Option<(Mono, Duration)>,
     /// The number of unredacted events that the next batch skips. They failed in earlier full batches, and must not
     /// block the events after them.
     skipped: usize,
-    /// The number of applied removal notes and of finished redaction rounds when the `removals` file was last saved.
+    /// The numbers of applied removal log records and of redacted batches when the `removals` file was last saved.
     saved: (u64, u64),
     next_save: Option<Mono>,
 }
 
 impl Schedule {
-    /// Runs a redaction round, unless backing off after a failure. Returns `true` if it redacted events without an
-    /// error.
+    /// Redacts one batch of erased events, unless backing off after a failure. Returns `true` if it redacted events
+    /// without an error.
     async fn redact(&mut self, open: &OpenBucket) -> bool {
         let (bucket, clock) = (&open.bucket, open.bucket.io.clock());
         if self.retry.is_some_and(|(at, _)| clock.now() < at) {
@@ -155,12 +155,12 @@ struct Round<'a> {
     bytes: u64,
 }
 
-/// The events that a redaction round overwrites in one segment, with their tags and cache keys.
+/// The events to redact in one segment, with their tags and cache keys.
 #[derive(Default)]
 struct Targets {
     events: EventSet,
     tags: RemovedTags,
-    /// The keys of these events in the stream cache.
+    /// The stream cache keys of `events`.
     cached: Vec<(u64, u64)>,
 }
 
@@ -203,13 +203,13 @@ impl Round<'_> {
         }
     }
 
-    /// Fills `batch` with the next events to redact. Returns the number of applied removal notes and the total number
-    /// of unredacted events.
+    /// Fills `batch` with the next events to redact. Returns the number of applied removal log records and the total
+    /// number of events that await redaction.
     fn take_batch(&mut self, skipped: usize) -> (u64, u64) {
         let bucket = &self.open.bucket;
         let state = bucket.removals.state();
-        // Redact nothing until the watermark covers all applied removal notes. A restarted replica can load tombstones
-        // before it has learned again that they are committed.
+        // Redact nothing until all applied removal log records are known to be committed (below the watermark). A
+        // restarted replica can load such records before it learns again that they are committed.
         if bucket
             .removals
             .hidden

@@ -30,7 +30,7 @@ pub(crate) struct Maintenance {
     io: Io,
     notes: Arc<Notes>,
     open: Arc<OpenBuckets>,
-    /// The buckets that were open at the last check.
+    /// The buckets that were open when `look_at_buckets` last ran.
     buckets: Vec<Kept>,
     cache: Arc<BlockCache>,
     wake: Arc<Notify>,
@@ -203,9 +203,9 @@ impl Growth {
 }
 
 impl Kept {
-    /// Returns whether to postpone sealing the oldest rolled segment. It is never postponed at the limit of rolled
-    /// segments (appends would stall), if it is small (sealing is quick), if its index uses too much memory, or after a
-    /// failure (the backoff applies).
+    /// Returns whether to postpone sealing the oldest rolled segment because the log is growing fast. Sealing is never
+    /// postponed if the number of rolled segments is at its limit (appends would stall), if the segment is small
+    /// (sealing is quick), if its index uses too much memory, or after a failure (the backoff applies instead).
     fn may_wait(&mut self, now: Mono) -> bool {
         if let Sealing::Failing { .. } = self.sealing {
             return false;
@@ -230,8 +230,8 @@ impl Kept {
         may_wait
     }
 
-    /// Returns when to try sealing the oldest rolled segment, or `None` if not before a restart. Segment files are left
-    /// untouched after an error, or if startup found corruption.
+    /// Returns the earliest time to try sealing the oldest rolled segment. Returns `None` if the bucket is read-only
+    /// after an error or corruption, because its segment files must then stay untouched until a restart.
     fn next_try(&self) -> Option<Mono> {
         if self.open.bucket.is_read_only() {
             return None;

@@ -37,7 +37,7 @@ use crate::segment::around::Unreadable;
 use crate::segment::file::ActiveSegment;
 use crate::segment::reader::{FrameReader, ScanError, read_segment_header};
 
-/// File name inside the data directory.
+/// The name of the file in the data directory that stores the scrub's progress.
 const SCRUB_NAME: &str = "scrub";
 const FORMAT: &str = "1";
 
@@ -48,13 +48,13 @@ pub(crate) struct Scrub {
     dir: PathBuf,
     buckets: Arc<OpenBuckets>,
     state: Mutex<ScrubState>,
-    /// Notified when the pace changes or a pass is requested.
+    /// Notified when the scrub interval or rate limit changes, or when an operator requests a scrub.
     changed: Notify,
 }
 
 #[derive(Debug)]
 struct ScrubState {
-    /// The target duration of a pass. Zero disables automatic passes.
+    /// The target duration of one scrub pass over all segments. Zero disables automatic scrubbing.
     interval: Duration,
     bytes_per_second: u64,
     /// The next segment to read in this pass.
@@ -67,24 +67,24 @@ struct ScrubState {
     read_bytes: u64,
 }
 
-/// Whether an operator has requested an immediate pass.
+/// Whether an operator has requested an immediate scrub of all segments.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Haste {
     No,
-    /// The requested pass starts after the segment that is being read.
+    /// A scrub was requested, and starts when the current segment has been read.
     Wanted,
     /// The requested pass is running, without pauses between segments.
     Begun,
 }
 
-/// The position of a segment within a pass.
+/// The scrub's position, as a bucket id and a segment number.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 struct Position {
     bucket: u16,
     segment: u64,
 }
 
-/// A segment with committed frames.
+/// A segment to scrub. It contains at least one committed frame.
 struct Target {
     bucket: Arc<Bucket>,
     file: Arc<DataFile>,
@@ -115,7 +115,8 @@ impl Scrub {
         self.changed.notify_one();
     }
 
-    /// Requests a full pass without pauses, unless one is already running.
+    /// Requests a scrub of all segments without pauses between them. Does nothing if a requested scrub is already
+    /// running.
     pub(crate) fn hurry(&self) {
         let mut state = self.state();
         if state.haste == Haste::No {
@@ -165,8 +166,8 @@ impl Scrub {
         }
     }
 
-    /// Waits until the scrub interval divided by the number of segments, capped at `longest`, has elapsed since
-    /// `begun`.
+    /// Waits until the next segment is due. The delay after `begun` is the scrub interval divided by the number of
+    /// segments, but at most `longest`.
     async fn pause(&self, begun: Mono, longest: Duration) {
         loop {
             let ScrubState { interval, haste, .. } = *self.state();
@@ -187,7 +188,7 @@ impl Scrub {
         }
     }
 
-    /// Reads the next segment, and ends the pass after the last one.
+    /// Scrubs the next segment. After the last segment, records the pass as finished and resets the position.
     async fn step(&self) {
         let mut next = {
             let mut state = self.state();
@@ -214,7 +215,7 @@ impl Scrub {
         }
     }
 
-    /// Returns the position at which the pass continues after this target.
+    /// Returns the position at which the scrub continues after the given segment.
     fn behind(&self, Target { bucket, file, .. }: &Target) -> Position {
         let newest = last_segment(bucket);
         let mut state = self.state();

@@ -1,7 +1,8 @@
-//! Builds the [secondary indexes](crate::index::secondary) that a seal has not built.
+//! Builds missing [secondary index](crate::index::secondary) files in the background.
 //!
-//! These are the files of segments that were sealed by an older release or at startup, files that were lost or are unusable,
-//! and the merged postings of many segments. No read or append waits for this work.
+//! Sealing a segment normally writes its file. This task builds the files of segments that were sealed by an older
+//! release or at startup, replaces lost or unusable files, and merges the postings of many segments. No read or append
+//! waits for this work.
 
 use std::error::Error;
 use std::time::Duration;

@@ -25,14 +25,15 @@ pub(crate) struct SpaceWatch {
 /// Detects idle periods, in which the logs hardly grow.
 struct Quiet {
     since: Mono,
-    /// The total growth of the logs at `since`.
+    /// The total number of bytes by which all logs had grown at the time `since`.
     grown_bytes: u64,
     /// Whether preallocation for this idle period is complete.
     is_used: bool,
 }
 
 impl Quiet {
-    /// Returns when idle preallocation may begin, or `None` if it may run now.
+    /// Returns the time at which the logs will have been idle long enough to preallocate extra space, or `None` if they
+    /// already have.
     fn begins(&mut self, now: Mono, grown_bytes: u64) -> Option<Mono> {
         if grown_bytes.abs_diff(self.grown_bytes) >= SPACE_QUIET_BYTES {
             *self = Self { since: now, grown_bytes, is_used: false };
@@ -94,8 +95,8 @@ impl SpaceWatch {
         }
     }
 
-    /// Preallocates one step in each bucket that needs it. Returns false if nothing is left to do or the idle period
-    /// has ended.
+    /// Preallocates one more chunk of log space in each bucket, for a future write burst. Returns `false` if no bucket
+    /// needs more space or if the logs are no longer idle.
     async fn prepare_for_burst(&self, grown_then: u64) -> bool {
         let spare_bytes = self.reserve.free_bytes().saturating_sub(self.reserve.resume_bytes());
         let mut has_more = false;
@@ -133,7 +134,7 @@ impl SpaceWatch {
             space.stop();
             return;
         }
-        // The writer gets the same error when it needs the space, and reports it then.
+        // Only log at debug level: the log writer gets the same error when it needs the space, and reports it then.
         tracing::debug!(bucket = bucket.id, %error, "failed to preallocate log space");
         if error.kind != DiskErrorKind::NoSpace {
             self.io.mark(site!("space.prepare_failed"));

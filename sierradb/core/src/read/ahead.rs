@@ -30,12 +30,11 @@ const NEAR_BYTES: u64 = 4 << 10;
 /// The maximum distance between the starts of the first and the last frame of a combined read.
 const MAX_NEIGHBOURS_BYTES: u64 = 64 << 10;
 
-/// The maximum number of bytes that a stream scan reads ahead. It is limited because the scan may stop before using
-/// them.
+/// The maximum number of bytes that a stream scan reads ahead. This limits the wasted reads if the scan stops early.
 const AHEAD_BYTES: usize = 128 << 10;
 
-/// The minimum that one read is charged against the read-ahead budget, because its buffer is about this large even for
-/// a short frame.
+/// The minimum number of bytes that one read deducts from the read-ahead budget. A read's buffer is about this large
+/// even for a short frame.
 const MIN_HELD_BYTES: usize = 1 << 10;
 
 /// The remaining read-ahead budget of a stream scan.
@@ -52,9 +51,9 @@ impl Allowance {
     }
 }
 
-/// Attaches the bytes of each `located` frame that is already in memory, and prefetches them into the CPU cache. For a
-/// stream, it starts disk reads for the other frames, and drops the rest of `located` once `allowance` permits no more
-/// reads. Returns whether anything was dropped.
+/// Sets `bytes` for each frame in `located` that is already in memory, and prefetches those bytes into the CPU cache.
+/// For a stream scan, also starts disk reads for the uncached frames, and truncates `located` once `allowance` permits
+/// no more reads. Returns whether `located` was truncated.
 pub(super) fn fetch_ahead(
     source: Source<'_>,
     located: &mut Vec<Places>,
@@ -89,8 +88,8 @@ pub(super) fn fetch_ahead(
     is_cut
 }
 
-/// Reads the frame of `places[0]` and the nearby frames of the following places in one read, and sets their `bytes`. On
-/// a disk error, `bytes` stay `None`.
+/// Reads the frame of `places[0]` together with nearby frames of `places` in one disk read, and sets the `bytes` field
+/// of those locations. On a disk error, the fields stay `None`.
 pub(super) async fn read_neighbours(file: &DataFile, places: &mut [EventLocation], keep: Keep) {
     if let Some((count, starts)) = neighbours(places)
         && let Some(bytes) = file.data.frames(starts.clone(), keep).await
@@ -154,7 +153,7 @@ fn neighbours(places: &[EventLocation]) -> Option<(usize, RangeInclusive<u64>)> 
     (count > 0).then(|| (count, first.min(last)..=first.max(last)))
 }
 
-/// Assigns each place its slice of `bytes`, which begin at the file offset `start`.
+/// Gives each event location in `places` its frame's slice of `bytes`. `start` is the file offset of `bytes`.
 fn share(places: &mut [EventLocation], start: u64, bytes: Bytes) {
     if let [only] = places {
         only.bytes = Some(bytes);
@@ -166,8 +165,8 @@ fn share(places: &mut [EventLocation], start: u64, bytes: Bytes) {
     }
 }
 
-/// Returns the first `Place` of each frame. Only that one needs `bytes`, because all events of the frame are decoded
-/// from them.
+/// Returns the first `EventLocation` of each frame. Only that location needs the frame's bytes, because the scan
+/// decodes all events of a frame together.
 fn firsts(places: &mut [EventLocation]) -> impl Iterator<Item = &mut EventLocation> {
     places.chunk_by_mut(|a, b| a.offset == b.offset).filter_map(<[EventLocation]>::first_mut)
 }

@@ -19,7 +19,7 @@ pub enum Immediate {
     /// The stream cache cannot serve the read, so no event was visited. The value is an upper bound on the number of
     /// events that the read would return now.
     Uncached(u64),
-    /// Nothing was visited, and the length of the stream is not in memory.
+    /// The stream's length is not in memory, so no event was visited and the size of the read is unknown.
     Unknown,
 }
 

@@ -1,7 +1,8 @@
-//! Asks the secondary index which sequences of a partition a search must read.
+//! Uses the secondary index to find the sequences of a partition that may match a search (the candidates).
 //!
-//! Each value of a filter becomes a [`Probe`], which remembers its last lookup. A sequence is a candidate if it passes the
-//! probe of the partition key and all probes of one alternative. The positions that a search asks for never decrease.
+//! Each value in a filter becomes a [`Probe`]: an index query that caches its last result. A sequence is a candidate if
+//! it matches the probe for the partition key and all probes of at least one filter alternative. A search must query
+//! sequences in ascending order.
 
 use std::ops::Range;
 
@@ -45,12 +46,12 @@ impl Work {
     }
 }
 
-/// The index's verdict on the sequences from the current position up to an exclusive end.
+/// Whether a search must read or may skip the sequences from its current position up to an exclusive end.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Step {
-    /// The sequences before this end may match.
+    /// The events up to this sequence (exclusive) may match, so the search must read them.
     Read(u64),
-    /// No sequence before this end matches.
+    /// No event up to this sequence (exclusive) matches, so the search can skip them.
     Skip(u64),
 }
 
@@ -71,15 +72,16 @@ impl Step {
     }
 }
 
-/// The candidates of one search.
+/// Finds the sequences that may match one search, using the secondary index.
 pub(super) struct Candidates<'a> {
     segment_set: &'a SegmentSet,
     partition: PartitionId,
-    /// The index probe for the partition key, and a cursor over the stream that has this key as its default. That
-    /// stream's events are not indexed by key, so the results of both are combined.
+    /// The two lookups for the searched partition key, whose results are combined: an index query, and a cursor over
+    /// the stream whose id the key is derived from. The cursor is needed because that stream's events are not indexed
+    /// by key.
     key: Option<(Probe, Option<OwnStream<'a>>)>,
-    /// The sequence from which the partition key probe is used: the first that a filter alternative without tags can
-    /// match. Before that, tag lookups narrow the search enough.
+    /// The sequence from which the search also looks up the partition key in the index. Before it, only filter
+    /// alternatives with tags apply, and their tag lookups narrow the search enough.
     key_start: u64,
     /// For each filter alternative: the first sequence that it can match, and the index probes that a candidate must
     /// all satisfy.
@@ -120,7 +122,8 @@ impl<'a> Candidates<'a> {
         Self { segment_set, partition, key, key_start, alternatives }
     }
 
-    /// Returns whether to read or skip from `position`, and how far. `position` must be committed.
+    /// Returns whether the search must read or may skip the events from sequence `position`, and up to which sequence.
+    /// The event at `position` must be committed.
     pub(super) async fn step(&mut self, position: u64, work: &mut Work) -> Step {
         let partition = self.partition.get();
         let mut key_end = u64::MAX;
@@ -165,7 +168,7 @@ fn row_query(seed: u64, selector: &Selector, since_ns: u64) -> RowQuery {
 }
 
 enum Question {
-    /// The hash of a tag or a key.
+    /// A lookup of the tag or partition key with this hash.
     Term(u64),
     Rows(RowQuery),
 }

@@ -11,8 +11,8 @@ use crate::index::lookup::SegmentSet;
 use crate::segment::event_codec::{EventKeys, event_keys, timed_event_keys};
 use crate::segment::frame::{Frame, FrameHeader};
 
-/// Caches the events of a committed frame that continue a cached stream. If the frame `starts_streams`, its events with
-/// version 0 are cached too.
+/// Adds each event of a committed frame to the stream cache if it is the next version of a cached stream. With
+/// `starts_streams`, also caches the first event of each new stream.
 pub(crate) fn extend_streams(segment_set: &SegmentSet, frame: &Frame, starts_streams: bool) {
     let Ok((partition_key, mut events)) = event_keys(frame) else { return };
     // Do not cache a frame with extensions here. Only the read path checks for unknown required extensions, which make

@@ -32,7 +32,8 @@ pub(crate) async fn search(
 ) -> Result<Matches, ReadError> {
     let (watermark, damage) = segment_set.end_of_partition(partition);
     let end = watermark.min(range.end.saturating_add(1));
-    // If corruption cut the log short, more events may follow it, so a search that reaches that point is not complete.
+    // If the readable log ends at corruption, more events may exist beyond it. A search that reaches the corruption
+    // must not be reported as complete.
     let hides_more = damage.filter(|_| range.end >= watermark && range.start <= range.end);
     if let Some(damage) = hides_more.as_ref().filter(|_| range.start >= end) {
         return Err(segment_set.damaged(damage));
@@ -62,8 +63,8 @@ pub(crate) async fn search(
     Ok(Matches { next, has_more: next < end || hides_more.is_some(), trimmed, ..found.matches })
 }
 
-/// Returns the next range of candidate sequences to read, which may be empty, and the sequence at which to continue
-/// afterwards. There are no candidates between the two.
+/// Returns the next range of candidate sequences to read, which may be empty, and the sequence at which the search
+/// continues. No event between the end of the range and that sequence can match.
 async fn next_run(
     candidates: &mut Candidates<'_>,
     left: Range<u64>,

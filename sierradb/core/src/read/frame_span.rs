@@ -1,7 +1,8 @@
-//! Finds the versions and the sequences that a frame holds. Only the indexes are read, so the frame may be corrupt.
+//! Finds the stream versions and partition sequences that a frame contains. Reads only the indexes, so it works even if
+//! the frame is corrupt.
 //!
-//! A frame holds consecutive sequences, and consecutive versions of each of its streams. Both ascend with its place in the
-//! log, so a binary search finds their bounds.
+//! A frame contains consecutive sequences, and consecutive versions of each of its streams. Sequences and versions
+//! increase with the position in the log, so a binary search finds their bounds.
 
 use std::ops::Range;
 

@@ -1,11 +1,12 @@
 //! Locates the frames that a scan reads next.
 //!
-//! One pass over the index sources, newest first, finds the parts of a stream that hold a range of versions, across any
-//! number of segments. Parts are found by hash, but every requested version exists. So if only one part has a version,
-//! it belongs to the stream, and its stream id need not be verified.
+//! A stream has one index entry (a *part*) for each segment that contains its events. One pass over the indexes, newest
+//! first, finds the parts that cover a range of versions. Parts are found by the hash of the stream id, so a part may
+//! belong to another stream. But every requested version is known to exist, so if only one part covers a version, its
+//! stream id need not be verified.
 //!
-//! Locations are returned in reading order and without gaps. They may end early, because unreadable data is an error
-//! only once the scan reaches it.
+//! Locations are returned in reading order and without gaps. The list may end early, because unreadable data is an
+//! error only once the scan reaches it.
 
 use std::ops::{Range, RangeInclusive};
 use std::sync::Arc;
@@ -21,7 +22,7 @@ use crate::index::lookup::{DataFile, EventLocation, Places, SealedSegment, Segme
 /// The initial capacity of the list of a stream's per-segment index entries, which usually avoids reallocation.
 const USUAL_PARTS: usize = 16;
 
-/// Locates the `wanted` versions of a stream. The result is empty if no index has the first one.
+/// Locates the `wanted` versions of a stream. The result is empty if no index contains the first version to be read.
 pub(super) async fn of_stream(
     segment_set: &SegmentSet,
     stream: &Wanted<'_>,
@@ -71,8 +72,8 @@ pub(super) async fn of_stream(
     Ok(located)
 }
 
-/// Locates the `wanted` sequences of a partition, within one segment. The result is empty if no index has the first
-/// one.
+/// Locates the `wanted` sequences of a partition, within one segment. The result is empty if no index contains the
+/// first sequence to be read.
 pub(super) async fn of_partition(
     segment_set: &SegmentSet,
     partition: u16,
@@ -157,8 +158,8 @@ async fn collect<'a>(
     }
 }
 
-/// Locates those `wanted` versions that are in the first segment that the scan reads. The locations are in ascending
-/// order and never empty.
+/// Finds the segment with the first `wanted` version in reading order, and locates all `wanted` versions in that
+/// segment. The returned locations are ascending and never empty.
 async fn in_part(
     segment_set: &SegmentSet,
     parts: &[Part<'_>],
@@ -194,7 +195,7 @@ fn sealed_places(segment: &SealedSegment, start: u64, offsets: &[u64]) -> Places
     Places { file: Arc::clone(&segment.file), frames }
 }
 
-/// Puts ascending places into reading order.
+/// Reverses the ascending event locations in `places` if the scan runs backward.
 fn in_order(mut places: Places, direction: Direction) -> Places {
     if direction == Direction::Backward {
         places.frames.reverse();

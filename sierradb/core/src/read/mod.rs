@@ -1,25 +1,26 @@
 //! Scans of a stream or a partition, forwards or backwards, in bounded batches.
 //!
 //! # How it works
-//! 1. `scan` fixes the range to read, and drives the other steps until the `outlet` is full or the range ends. It takes
-//!    what it can from the stream cache, and adds the rest to it.
-//! 2. `locate` asks the indexes for the frames that hold the next events.
+//! 1. `scan` determines the range to read, and repeats the other steps until the range ends or `outlet` reaches the
+//!    event or byte limit. It serves events from the stream cache where possible, and caches those that it reads from
+//!    the log.
+//! 2. `locate` asks the indexes for the frames that contain the next events.
 //! 3. `ahead` prefetches those frames, and combines neighbouring ones into one read.
 //! 4. `pick` finds the requested events within each frame.
 //!
-//! `cached` is the short path for a stream whose events are all in the stream cache, and `extend` adds newly committed
-//! events to that cache. `search` is a filtered scan: it reads only the sequences that `candidates` and `own_stream` leave.
-//! `frame_span` tells from the indexes which events a corrupt frame holds.
+//! `cached` is the fast path for a stream whose events are all in the stream cache, and `extend` adds newly committed
+//! events to that cache. `filtered_scan` reads only the sequences that `candidates` and `own_stream` cannot rule out.
+//! `frame_span` uses the indexes to determine which events a corrupt frame contains.
 //!
 //! # Invariants
 //! - The end of the range is fixed when the scan starts, and never exceeds what is committed at that time.
 //! - Every frame is verified before its events are returned.
-//! - Events are returned in order and without gaps. A scan that reaches a corrupt frame returns the events before it, and
-//!   a scan that starts there fails.
+//! - Events are returned in order and without gaps. A scan that reaches a corrupt frame returns the events before it,
+//!   and a scan that starts there fails.
 //! - `has_more` is exact, because versions and sequences have no gaps.
 //!
-//! `cache` does the caching and file I/O, `bucket::find_event` looks up events by id, and `follow` waits for new events.
-//! In a cluster, the caller makes sure that this replica is up to date before it reads.
+//! `cache` does the caching and file I/O, `bucket::find_event` looks up events by id, and `follow` waits for new
+//! events. In a cluster, the caller makes sure that this replica is up to date before it reads.
 
 pub(crate) mod ahead;
 pub(crate) mod cached;

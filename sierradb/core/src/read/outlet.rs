@@ -108,7 +108,8 @@ impl<'a> Outlet<'a> {
         }
     }
 
-    /// Passes an event to the visitor, unless it is hidden or exceeds the size limit. The outlet must not be full.
+    /// Delivers an event to the visitor, unless the event is hidden or would exceed the scan's byte limit. Must not be
+    /// called once `is_full` is set.
     pub(super) fn push(&mut self, event: &EventRef<'_>) {
         if self.visibility.leaves(event) {
             return self.pass_on(event);

@@ -13,21 +13,21 @@ use crate::base::event::{Direction, EventRef, EventVisitor, ReadRange};
 use crate::base::limits::SEARCH_OWN_STREAM_EVENTS;
 use crate::index::lookup::SegmentSet;
 
-/// A cursor over the sequences of a stream.
+/// A cursor over the partition sequences of one stream's events.
 pub(super) struct OwnStream<'a> {
     segment_set: &'a SegmentSet,
     partition: PartitionId,
     stream_id: &'a StreamId,
-    /// The stream's sequences that have been looked up, but that the search has not moved past yet.
+    /// The partition sequences of the stream's next events, buffered until the search moves past them.
     ahead: VecDeque<u64>,
     /// The stream version at which the next lookup continues.
     next_version: u64,
-    /// The result for all sequences after those in `ahead`: `Skip` once the stream has ended, or `Read` if it is
-    /// unreadable.
+    /// The value that `step` returns once `ahead` is empty and cannot be refilled: `Skip` if the stream has ended, or
+    /// `Read` if the stream is unreadable.
     rest: Option<Step>,
 }
 
-/// The version and the sequence of each event.
+/// A visitor that collects the stream version and partition sequence of each event.
 struct Numbers(Vec<(u64, u64)>);
 
 impl EventVisitor for Numbers {

@@ -58,7 +58,7 @@ impl<'a> Picked<'a> {
         Ok(Self::Opened { source, opened, transaction_id })
     }
 
-    /// The event with this version or sequence.
+    /// Returns the event at `position`, which is a version in a stream scan and a sequence in a partition scan.
     pub(crate) fn at(&self, position: u64) -> Option<EventRef<'a>> {
         match self {
             Self::Walked(walked) => walked.at(position),

@@ -1,7 +1,7 @@
 //! Reads a stream or a partition, forwards or backwards, in bounded batches.
 //!
-//! The end of the range is fixed at the start: later events are not returned however long the scan takes, and earlier
-//! positions always exist. Trimmed events are excluded from both ends, so `has_more` is known without reading further.
+//! A scan fixes the end of its range when it begins, so it never returns events that are committed while it runs. The
+//! range has no gaps and excludes trimmed events at both ends, so `has_more` is known without reading further.
 
 use sierradb_protocol::{PartitionId, StreamId};
 
@@ -250,7 +250,7 @@ fn describe(source: Source<'_>) -> String {
     }
 }
 
-/// Adds the requested source and position to a corruption error.
+/// Adds the scanned stream or partition, and the version or sequence being read, to a corruption error.
 fn at(error: ReadError, source: Source<'_>, position: u64) -> ReadError {
     match error {
         ReadError::Damaged { bucket_id, segment, offset, cause } => {

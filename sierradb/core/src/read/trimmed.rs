@@ -17,11 +17,11 @@ pub(super) fn narrow_partition(removed: &Removed, window: Window) -> Option<Wind
     (first < end).then(|| Window { first, last: end - 1 })
 }
 
-/// Advances the start of `window` past the stream's trimmed versions. For a backward scan, this happens only if the
-/// requested page reaches them.
+/// Advances the start of `window` past the stream's trimmed versions. For a backward scan, does so only if the
+/// requested page would include a trimmed version.
 ///
-/// Hidden events between visible ones are not excluded here, and the scan skips them one by one. They can occur in a
-/// restored snapshot, or on a replica that has received compacted events but not yet their trim notes.
+/// Trimmed events between visible events are not excluded here, and the scan skips them one by one. They can occur in a
+/// restored snapshot, or on a replica that has received compacted events but not yet the log records that trimmed them.
 pub(super) async fn narrow_stream(
     segment_set: &SegmentSet,
     stream: &Wanted<'_>,
@@ -59,8 +59,8 @@ async fn is_trimmed_through(
     removed: &Removed,
     version: u64,
 ) -> Option<bool> {
-    // Treat a placeholder for a lost event as unknown, because its sequence may originally have belonged to another
-    // stream's event.
+    // Return `None` for the placeholder that a repair wrote for a lost event. Its sequence may originally have belonged
+    // to another stream, so it does not show whether this stream is trimmed.
     let judge = |event: EventRef<'_>| {
         (event.event_name != PLACEHOLDER_NAME.as_bytes())
             .then(|| removed.is_trimmed_through(event.partition_sequence))

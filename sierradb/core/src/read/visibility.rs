@@ -39,15 +39,17 @@ impl Visibility {
             .filter(|it| self.showing == Showing::Visible && !it.trimmed.is_empty())
     }
 
-    /// A fast check that `event` can be returned unchanged. If it returns `false`, the caller must use `show`.
+    /// Returns `true` if a fast check shows that `event` can be delivered unchanged. Otherwise the caller must use
+    /// `show`.
     pub(super) fn leaves(&self, event: &EventRef<'_>) -> bool {
         self.removed.is_none() && event.extensions.is_empty()
     }
 
-    /// Returns the event as the reader gets it, or `None` if it is hidden.
+    /// Returns the event to deliver, without its content if it is erased. Returns `None` if a trim hides the event.
     pub(crate) fn show<'a>(&self, event: &EventRef<'a>) -> Option<EventRef<'a>> {
         let (sequence, removed) = (event.partition_sequence, self.removed.as_deref());
-        // A replica can receive a compacted event before the notes that trimmed it.
+        // Treat a compacted event as trimmed even if `removed` does not list it. A replica can receive the event before
+        // the log records that trimmed it.
         let is_compacted = event.extensions == COMPACTED_MARKER;
         match self.showing {
             Showing::Stored => Some(*event),

@@ -22,7 +22,7 @@ pub(crate) struct Diagnosis {
     pub(crate) state: SlotState,
     /// The first corruption in the log, if any.
     pub(crate) damage: Option<Damage>,
-    /// The index of the last valid frame before the corruption, or 1 if there is none.
+    /// The log index of the last valid frame before the corruption, or 1 if there is no valid frame.
     pub(crate) last_index: u64,
     /// The next sequence of each partition.
     pub(crate) next_sequences: Vec<(u16, u64)>,
@@ -62,7 +62,7 @@ pub(crate) struct Before {
     pub(crate) last_append_time_ns: u64,
     /// The log is known to have been durable up to this index.
     pub(crate) durable_index: u64,
-    /// The index of the last change of members. The log must not end before it.
+    /// The log index of the last cluster membership change. The repaired log must reach at least this index.
     pub(crate) members_index: u64,
 }
 

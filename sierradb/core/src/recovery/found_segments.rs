@@ -27,7 +27,7 @@ use crate::segment::view::SegmentView;
 pub(crate) struct FoundSegment {
     pub(crate) number: u64,
     pub(crate) file: Arc<dyn File>,
-    /// The same file, for scans that should read from the device rather than the page cache.
+    /// A second handle to the segment file, for scans that should read from the device rather than the page cache.
     pub(crate) scanned: Arc<dyn File>,
     /// The view that backs `file` and `scanned`, if the file is compacted or may be partly overwritten.
     pub(crate) view: Option<Arc<SegmentView>>,
@@ -132,10 +132,10 @@ async fn read_header(
     }
 }
 
-/// The known facts about a log that are used to classify its end.
+/// The information from outside a segment file that helps to classify the end of a log as clean, torn or corrupt.
 pub(crate) struct Evidence<'a> {
     pub(crate) manifest: &'a Manifest,
-    /// Highest index known to have been durable here.
+    /// The highest log index known to have been durable on this node.
     pub(crate) durable_index: u64,
     /// Whether the log is replicated. If so, other nodes may have committed entries that were never durable here.
     pub(crate) is_replica: bool,

@@ -64,8 +64,8 @@ pub(crate) struct RecoverySettings {
     pub(crate) space_wanted: Arc<Notify>,
     /// Wakes the task that merges indexes and loads filters. All buckets share it.
     pub(crate) sources_changed: Arc<Notify>,
-    /// In a cluster: this node's expected replica id, and the expected voters by bucket. A bucket that is not listed
-    /// gets both from its state file. `None` on a single node.
+    /// In a cluster, this node's expected replica id and each bucket's expected voters. A bucket without an entry reads
+    /// its replica id and voters from its state file. `None` on a single node.
     pub(crate) members: Option<Members>,
     /// The last saved log ends. Each log reached at least this far.
     pub(crate) ends: Ends,
@@ -109,7 +109,7 @@ pub(crate) struct Recovered {
 /// The additional recovered state that Raft needs.
 pub(crate) struct RecoveredReplica {
     pub(crate) tail: Tail,
-    /// Where unsealed segments begin.
+    /// The file positions of selected log entries, including the first entry of each unsealed segment.
     pub(crate) marks: Vec<Mark>,
     pub(crate) start: LogStart,
     /// The membership in effect at the last known commit index.
@@ -237,8 +237,8 @@ async fn read_state(
     if !is_stored || state.is_alone() {
         return Ok(state);
     }
-    // Save the term and vote again. A crash may have left them in only one slot, and a failed sync only in the page
-    // cache.
+    // Write the term and vote to both slots of the state file again. After a crash they may be in only one slot, and
+    // after a failed sync they may be only in the page cache.
     let mut slots = Slots::open(io, dir, state).await?;
     slots.promise(|_| {}).await?;
     Ok(slots.current().clone())
@@ -348,8 +348,8 @@ impl Replay<'_> {
             None => Standing::Sound,
         };
         let committed = tail.committed().min(end.next_index - 1);
-        // Record the offset of the last committed entry. Replicas compare that entry first, and would otherwise scan
-        // its whole segment to find it.
+        // Remember the file offset of the last committed entry. Replication reads that entry first when it compares
+        // logs, and would otherwise scan the whole segment to find it.
         let newest = self.live.iter().rev().find_map(|it| Some((it.file.number, it.end?)));
         if let (Some((segment, end)), None) = (newest, &self.damage) {
             let at = marks.partition_point(|mark| mark.index <= committed);
@@ -449,7 +449,7 @@ impl Replay<'_> {
         partitions.map(PartitionId::get)
     }
 
-    /// Next sequence of each partition of the bucket.
+    /// Returns the next sequence of each partition in the bucket.
     pub(super) fn next_sequences(&self) -> Vec<u64> {
         let next_sequence = |partition| {
             let live = self.live.iter().rev();

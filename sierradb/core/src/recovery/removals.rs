@@ -1,5 +1,5 @@
-//! Loads the saved bitmaps of erased and trimmed events at startup. They are discarded if they include removal notes
-//! that are no longer in the log.
+//! Loads the saved bitmaps of erased and trimmed events at startup. The bitmaps are discarded if they reflect removal
+//! records that are no longer in the log.
 
 use sierradb_io::{DiskError, site};
 
@@ -18,8 +18,8 @@ impl Replay<'_> {
         let (io, manifest) = (self.io, &self.settings.manifest);
         let hidden = note::count_with_hidden(manifest.partition_count, manifest.bucket_count)
             .and_then(|_| note::partition_of(self.bucket_id, manifest.partition_count));
-        // Delete the secondary indexes from the corrupt segment on. A replica fetches those segments again, possibly
-        // with tags erased that the old indexes still contain.
+        // Delete the secondary indexes of the corrupt segment and all later segments. The replica fetches those
+        // segments again, and the old indexes could retain tags that are erased in the fetched copies.
         if let Some(damage) = self
             .damage
             .as_ref()
@@ -37,16 +37,17 @@ impl Replay<'_> {
     async fn saved_state(&self, hidden: u16) -> Result<Option<RemovalState>, DiskError> {
         let bytes = lines::read(self.io, &self.dir, REMOVALS_NAME, usize::MAX).await;
         let state = bytes.ok().flatten().and_then(|bytes| RemovalState::decode(&bytes));
-        // Also count the replica's uncommitted tail as part of the log. The saved state reflects only committed notes,
-        // so tail entries with the same sequences are those same notes.
+        // Include the replica's tail (entries not yet known to be committed) when finding the end of the log. This is
+        // safe because the saved state reflects only committed removal records, so tail entries with the same sequences
+        // are those records.
         let tail = self.tail.iter().flat_map(|tail| tail.runs()).flat_map(|run| &run.frames);
         let in_tail = tail
             .filter(|it| it.header.partition == hidden)
             .map(|it| it.header.next_sequence())
             .max();
         let end = in_tail.or_else(|| self.next_sequences().pop()).unwrap_or(0);
-        // On a single node with a corrupt log, keep the saved state even if its notes are unreadable. The log cannot
-        // change until it is repaired, and removed events must stay hidden.
+        // On a single node with a corrupt log, keep the saved state even if the log records that it was built from are
+        // unreadable. The log cannot change until it is repaired, and removed events must stay hidden.
         let is_frozen = self.damage.is_some() && self.tail.is_none();
         let state = state.filter(|state| state.next_sequence <= end || is_frozen);
         if state.is_none() {

@@ -72,7 +72,8 @@ pub(super) struct Replay<'a> {
     end: Option<LogEnd>,
     /// The frames of the last replayed segment that may not have reached the disk.
     unproven: Option<Unproven>,
-    /// The checkpointed indexes of lost frames. Only `Mode::LookOnly` collects them.
+    /// The event indexes loaded from checkpoints whose frames are missing or corrupt. Only `Mode::LookOnly` collects
+    /// them.
     pub(super) unused: Vec<LiveIndex>,
     pub(super) mode: Mode,
     pub(super) unreadable: Unreadable,
@@ -223,8 +224,8 @@ impl<'a> Replay<'a> {
             self.durable_index = self.durable_index.max(marker.index);
         }
         if later.iter().any(|later| later.has_index) {
-            // An unsealed segment precedes a sealed one only if it is corrupt, and the log must then end at the corrupt
-            // frame. Ignore any leftover checkpoint, because resuming from it would skip that frame.
+            // Ignore any leftover checkpoint. This segment is unsealed although a later one is sealed, so it must
+            // contain a corrupt frame. Replay must stop at that frame, and resuming from the checkpoint could skip it.
             recalled.index = LiveIndex::new(hash_seed);
             recalled.end = None;
         }
@@ -379,7 +380,7 @@ impl<'a> Replay<'a> {
         }
     }
 
-    /// Reads frames into the live index up to the end or the first bad position.
+    /// Reads and indexes frames until the end of the file or the first invalid frame.
     async fn scan(
         &mut self,
         candidate: &FoundSegment,
@@ -461,7 +462,7 @@ impl<'a> Replay<'a> {
         Ok((verdict, tail_scan.nonzero_end))
     }
 
-    /// Expands a segment if it is compacted, because the log may continue in it.
+    /// Decompresses a compacted segment on disk, because new frames may have to be appended to it.
     async fn make_writable(&self, segment: &FoundSegment) -> Result<(), OpenError> {
         if let Some(view) = segment.view.as_ref().filter(|_| self.mode == Mode::Repair) {
             expand(self.io, &self.dir, segment.number, view).await?;
@@ -475,7 +476,8 @@ impl<'a> Replay<'a> {
 }
 
 impl Replay<'_> {
-    /// Raises `durable_index` from the checkpoint of a segment that has lost its header.
+    /// Loads the checkpoint of a segment whose header is lost, and raises `durable_index` to the highest log index that
+    /// the checkpoint proves durable.
     pub(super) async fn recall_marker(&mut self, number: u64, first_index: u64) {
         let manifest = &self.settings.manifest;
         let (recalled, durable_index) = recall_without_header(

@@ -25,7 +25,7 @@ use crate::segment::window::Window;
 /// The length of the shortest possible frame: a header, an empty body and the padding.
 const MIN_FRAME_LEN: u64 = frame::frame_len(0);
 
-/// The step size of the search: `FRAME_ALIGN` as a `usize`.
+/// The step size in bytes of the search for valid frames: `FRAME_ALIGN` as a `usize`.
 const STEP: usize = 8;
 
 /// The number of bytes that are compared with zero at once.
@@ -54,7 +54,8 @@ pub(crate) enum Nature {
 pub(crate) enum Slices {
     /// In at least one sector the frame is all zeros, like the preallocated space before the write.
     SomeZero,
-    /// The frame has non-zero bytes in every sector, or it has mask 255, for which zeros do not prove a missing write.
+    /// There is no sign of an unwritten sector: the frame has non-zero bytes in every sector, or its XOR mask is
+    /// `NONE_HELPS`, which means that even a written sector may be all zeros.
     NoneZero,
 }
 
@@ -71,12 +72,12 @@ pub(crate) struct Run {
     pub(crate) offset: u64,
     /// The header of the first of the consecutive frames.
     pub(crate) first: FrameHeader,
-    /// The state of the log after the run's last frame.
+    /// The state of the log after the last of the consecutive frames.
     pub(crate) end: LogEnd,
 }
 
 impl Run {
-    /// Returns the state of the log before the run's first frame.
+    /// Returns the state of the log before the first of these consecutive frames.
     pub(crate) fn start(&self) -> LogEnd {
         LogEnd {
             next_index: self.first.index,
@@ -111,24 +112,24 @@ fn end_of(frame: &Frame) -> LogEnd {
 /// The result of scanning a segment file from the first position without a valid frame (the bad position) to its end.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct TailScan {
-    /// The state of the log before the bad position. Its `end_offset` is that position.
+    /// The state of the log after its last valid frame. The scan starts at its `end_offset`.
     pub(crate) expected: LogEnd,
-    /// The kind of data at the bad position.
+    /// The kind of data at the first offset without a valid frame.
     pub(crate) nature: Nature,
-    /// The end of the last non-zero bytes, or the bad position if only zeros follow.
+    /// The end offset of the last non-zero bytes, or the scan's start offset if it found only zeros.
     pub(crate) nonzero_end: u64,
-    /// The end of the last unreadable page after the bad position, or the bad position itself if there is no such page.
+    /// The end offset of the last unreadable page, or the scan's start offset if it found no such page.
     pub(crate) unreadable_end: u64,
-    /// The highest commit hint in a valid header after the bad position, or 0.
+    /// The highest commit hint among the valid frame headers that the scan found, or 0.
     pub(crate) commit_hint: u64,
-    /// The highest log index in a valid header after the bad position, or 0.
+    /// The highest log index among the valid frame headers that the scan found, or 0.
     pub(crate) last_index: u64,
-    /// The last run of valid frames after the bad position.
+    /// The last group of consecutive valid frames that the scan found.
     pub(crate) last_run: Option<Run>,
 }
 
 impl TailScan {
-    /// Whether the bad position is where a frame was expected, not a segment header.
+    /// Returns whether the scan started where a frame was expected, rather than at the segment header.
     pub(crate) fn is_in_frames(&self) -> bool {
         self.expected.end_offset > 0
     }
@@ -200,8 +201,8 @@ pub(crate) async fn inspect(
     Ok(found)
 }
 
-/// Returns whether `file` has a non-zero byte, or unreadable pages make it impossible to tell. Stops at the first such
-/// byte.
+/// Returns `true` if `file` contains a non-zero byte, or if unreadable pages may hide one. Stops reading at the first
+/// non-zero byte.
 ///
 /// # Errors
 /// Fails on a disk error.

@@ -27,7 +27,7 @@ use crate::segment::frame::frame_len;
 /// The evidence for classifying the first position in a log that has no valid frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Scene {
-    /// The bad position and what follows it in its file.
+    /// The result of scanning the segment file from the first offset without a valid frame.
     pub(crate) tail_scan: TailScan,
     /// The highest log index that was durable on this node, according to the state file, a sync marker or a checkpoint
     /// delta.
@@ -41,7 +41,7 @@ pub(crate) struct Scene {
 /// The allowance for the transaction header and padding, which the transaction size limit does not count.
 const BODY_SLACK: u64 = 4096;
 
-/// Length of the largest frame that a database may hold.
+/// Returns the maximum frame length that the manifest's transaction size limit allows.
 pub(crate) fn max_frame_len(manifest: &Manifest) -> u64 {
     let limit = manifest.max_transaction_bytes.saturating_add(BODY_SLACK);
     frame_len(u32::try_from(limit).unwrap_or(u32::MAX))
@@ -54,7 +54,7 @@ pub(crate) enum Later {
     Nothing,
     /// The first valid header among the later files.
     Segment(SegmentHeader),
-    /// Non-zero bytes, but no valid header.
+    /// A later file contains non-zero bytes, but no valid segment header.
     Unreadable,
 }
 

@@ -1,4 +1,4 @@
-//! The errors of repairs, and the directory lock that each repair takes.
+//! The error type of offline repairs, and the function that locks the data directory for a repair.
 #![deny(clippy::wildcard_enum_match_arm)]
 
 use std::path::{Path, PathBuf};

@@ -34,10 +34,10 @@ use crate::store::folders::create_dirs;
 /// A lower bound on the stored size of an event.
 const MIN_EVENT_BYTES: u64 = EVENT_HEADER_LEN as u64;
 
-/// The events that repairing a hole in a log would keep and lose.
+/// A report of the events that would be kept and lost by repairing a hole (an unreadable range) in a log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HoleLoss {
-    /// The bucket.
+    /// The id of the corrupt bucket.
     pub bucket_id: u16,
     /// The segment where the corruption begins. It and all later segments are rewritten.
     pub segment: u64,
@@ -49,8 +49,8 @@ pub struct HoleLoss {
     pub kept_events: u64,
     /// The lost events that get placeholders, grouped by partition in ascending order.
     pub partitions: Vec<LostPartition>,
-    /// The number of lost events whose stream is unknown. If they were the last of their stream, their versions are
-    /// reused.
+    /// The number of lost events whose stream is unknown. If they were the newest events of their stream, later appends
+    /// reuse their versions.
     pub unknown_streams: u64,
     /// The number of lost frames whose partition is unknown. If they held the last events of a partition, those events'
     /// sequences and versions are reused.
@@ -71,13 +71,13 @@ struct Case<'a> {
     unnamed_bytes: u64,
     /// The segment and offset of each rejected frame.
     refused: BTreeSet<(u64, u64)>,
-    /// The content of the file `removals`, if it is intact.
+    /// The saved erasure and trim state from the `removals` file, if that file is intact.
     saved: Option<RemovalState>,
     /// The intact segments at the end of the log, and the number of kept events before them.
     intact: Option<(Rest, u64)>,
 }
 
-/// Finds what accepting the hole in the log of bucket `bucket_id` would keep and lose. Changes nothing.
+/// Reports which events `accept_hole` would keep and lose in the log of bucket `bucket_id`. Changes no files.
 ///
 /// # Errors
 /// [`RepairError::LogSound`] if all of the log is readable, or another error if the bucket cannot be inspected.
@@ -160,8 +160,8 @@ async fn before(io: &Io, dir: &Path, bucket_id: u16) -> Result<(Before, Manifest
     let settings = tail::settings(io, dir, bucket_id).await?;
     let mut before = diagnosis::before_damage(io, bucket_id, None, &settings).await?;
     let is_enough = match &before {
-        // Always search for an earlier hole. It may contain removal notes, and this repair is the last chance to
-        // recover their effect from the file `removals`.
+        // Always search for earlier corruption too. It may have destroyed erase or trim records, and this repair is the
+        // last chance to recover their effect from the `removals` file.
         Some(_) if settings.manifest.requires.allow_removals() => false,
         // If a stream lookup fails, the cause may be an earlier hole that startup does not detect, so search for that
         // hole.
@@ -181,7 +181,8 @@ async fn before(io: &Io, dir: &Path, bucket_id: u16) -> Result<(Before, Manifest
         let first = segments.live.first().map(|live| live.file.number);
         first.filter(|first| *first < segments.last_sealed())
     };
-    // Lookups assume that segments indexed in memory are newer than all sealed ones.
+    // Refuse to repair if a segment without an index file precedes a sealed segment, because lookups assume that
+    // unsealed segments are the newest.
     match unindexed {
         Some(segment) => Err(RepairError::Unindexed { bucket_id, segment }),
         None => Ok((before, settings.manifest)),
@@ -274,8 +275,9 @@ impl<'a> Case<'a> {
         Ok(case)
     }
 
-    /// Schedules every gap to be filled before the intact segments at the end of the log, because [`Rest`] copies those
-    /// segments without filling gaps. Clears `intact` if a gap must follow one of their frames.
+    /// Moves all placeholders for lost events in front of the intact segments at the end of the log, because [`Rest`]
+    /// copies those segments without inserting anything. Clears `intact` if a placeholder must come after one of their
+    /// frames.
     fn close_gaps_before_intact(&mut self) {
         let gaps = &mut self.ledger.gaps;
         self.intact =
@@ -285,8 +287,8 @@ impl<'a> Case<'a> {
         }
     }
 
-    /// Adjusts the placeholders of the gaps so that erasures and trims stay in effect. Returns the repair's effect on
-    /// erasures and trims, and the removal notes to append to the new log.
+    /// Adjusts the placeholders for lost events so that erasures and trims stay in effect. Returns the repair's effect
+    /// on erasures and trims, and the removal records to append to the new log.
     async fn keep_removals(
         &mut self,
         io: &Io,
@@ -391,7 +393,8 @@ impl<'a> Case<'a> {
         io: &Io,
         ending: &[LogEntry],
     ) -> Result<(u64, Option<Rest>), RepairError> {
-        // Append times must not decrease, and the last known time may belong to a kept event after the placeholders.
+        // Placeholders must not get a later append time than the kept events after them. So cap the last known append
+        // time at the time of the first kept event.
         let last = self.before.last_append_time_ns;
         let time_ns = self.ledger.first_time_ns.map_or(last, |first| first.min(last));
         let mut log = NewLog::create(io, &self.dir, self.before.segment, time_ns).await?;

@@ -21,7 +21,7 @@ use crate::index::removed::frames::removals;
 use crate::segment::event_codec::{append_time_ns, event_keys, timed_event_keys};
 use crate::segment::frame::{Frame, FrameHeader, FrameKind};
 
-/// The log index used for a gap after the last frame.
+/// The value of `Gap::at_index` for events that were lost after the last frame of the log.
 pub(super) const AT_END: u64 = u64::MAX;
 
 /// Consecutive lost events of one partition.
@@ -49,12 +49,12 @@ pub(super) struct LostRun {
     pub(super) count: u64,
     /// The sequence of the next kept event of the stream, if there is one.
     pub(super) next_sequence: Option<u64>,
-    /// The removal note to write for each lost event instead of a placeholder, if any.
+    /// If set, the repair writes this removal record for each lost event instead of a placeholder event.
     pub(super) note: Option<Removal>,
 }
 
 impl LostRun {
-    /// Creates a run of `count` lost events that starts at version 0, for a stream with no later event.
+    /// Describes the loss of a stream's first `count` events, where the stream has no later event.
     pub(super) fn new(stream_id: Bytes, partition_key: Uuid, count: u64) -> Self {
         Self { stream_id, partition_key, first_version: 0, count, next_sequence: None, note: None }
     }
@@ -67,7 +67,7 @@ impl LostRun {
     }
 }
 
-/// Tracks sequences and versions through the remaining frames of a log, to find the gaps.
+/// Tracks sequences and versions through the surviving frames of a corrupt log, to work out which events are missing.
 pub(super) struct Ledger<'a> {
     /// The segments before the corrupt one.
     segment_set: &'a SegmentSet,
@@ -88,13 +88,14 @@ pub(super) struct Ledger<'a> {
     lost_events: u64,
 }
 
-/// The state of a stream after its last event so far.
+/// The state of a stream after the last of its events that the repair has scanned.
 #[derive(Debug, Clone, Copy, Default)]
 struct Seen {
     next_version: u64,
     /// The stream's partition key, or `None` if it has no events yet.
     partition_key: Option<Uuid>,
-    /// The number of gaps before the stream's last event.
+    /// The length of `Ledger::gaps` at the stream's last event. Its later lost events can only be in gaps from this
+    /// index on.
     gaps: usize,
 }
 
@@ -161,7 +162,8 @@ impl<'a> Ledger<'a> {
         }
     }
 
-    /// Assigns lost events to the streams for which `checkpoint` has later versions. Call it after the last frame.
+    /// Uses `checkpoint` to identify the streams of lost events: a version that the checkpoint lists but the log lacks
+    /// was lost. Call this after the last frame.
     ///
     /// # Errors
     /// Fails if a stream cannot be looked up.
@@ -178,8 +180,9 @@ impl<'a> Ledger<'a> {
         Ok(())
     }
 
-    /// Assigns lost events to the streams for which the index files in `sealed` have later versions. Index files only
-    /// support lookups by name, so only streams already seen are checked.
+    /// Uses the index files in `sealed` to identify the streams of lost events: a version that an index lists but the
+    /// log lacks was lost. Index files only support lookups by name, so this checks only streams that the repair has
+    /// already seen.
     pub(super) async fn believe_sealed(&mut self, sealed: &SegmentSet) {
         let streams: Vec<_> = self.streams.iter().map(|(key, seen)| (key.clone(), *seen)).collect();
         for ((partition, stream_id), seen) in streams {
@@ -196,8 +199,8 @@ impl<'a> Ledger<'a> {
         }
     }
 
-    /// Assigns the versions in `hint` to lost events at the end of its stream. Does nothing if too few lost events are
-    /// still unassigned.
+    /// Records the versions in `hint` as lost events at the end of their stream. Does nothing if the partition has too
+    /// few lost events with an unknown stream to account for them.
     fn add_to_end(&mut self, hint: Hint, seen: Seen) {
         let Hint { partition, partition_key, run } = hint;
         let count = run.next_version.saturating_sub(run.first_version);
@@ -213,31 +216,32 @@ impl<'a> Ledger<'a> {
         self.streams.insert((partition, run.stream_id), now);
     }
 
-    /// Assigns the remaining lost notes to the internal note streams that have no kept note after the gap. Otherwise
-    /// their placeholders would go into a new stream, which would be counted as a client's stream.
+    /// Assigns the lost notes (internal log records) whose stream is still unknown to the ends of the internal streams.
+    /// Otherwise their placeholders would go into a new stream, which would be counted as a client's stream.
     ///
     /// # Errors
     /// Fails if a stream cannot be looked up.
     pub(super) async fn place_lost_notes(&mut self) -> Result<(), RepairError> {
-        // A lost note may have undone a trim. One placeholder keeps that trim from becoming final.
+        // A lost log record may have undone a trim. Put one placeholder into the removal stream, which keeps pending
+        // trims from becoming permanent.
         if self.place_notes(NoteStream::Removals, |_| 0).await? > 0 {
             for stream in [NoteStream::Users, NoteStream::Removals] {
                 self.place_notes(stream, |known| known.min(1)).await?;
             }
         }
-        // Try the stream of user notes first, because a lost note may have revoked access. The tick stream is next,
-        // because nearly all notes are ticks.
+        // Assign the remaining lost records to the user account stream first, because one of them may have revoked
+        // access. Try the clock tick stream next, because nearly all internal records are ticks.
         for stream in NoteStream::ALL.into_iter().rev() {
             self.place_notes(stream, |_| u64::MAX).await?;
         }
         Ok(())
     }
 
-    /// Records as lost the removal notes and removed events that the file `removals` lists but the log no longer has.
-    /// Call it after the last frame.
+    /// Marks as lost the removal records and removed events that the `removals` file refers to but the log no longer
+    /// contains. Call this after the last frame.
     ///
     /// # Errors
-    /// Fails if the stream of removal notes cannot be looked up.
+    /// Fails if the stream of removal records cannot be looked up.
     pub(super) async fn believe_removals(
         &mut self,
         saved: &RemovalState,
@@ -256,8 +260,8 @@ impl<'a> Ledger<'a> {
             .map(drop)
     }
 
-    /// Returns the id and the next sequence of the hidden partition that stores the bucket's notes, if there is such a
-    /// partition.
+    /// Returns the id and the next sequence of the hidden partition that stores the bucket's notes (internal log
+    /// records), if that partition exists.
     pub(super) fn end_of_notes(&self) -> Option<(u16, u64)> {
         self.hidden().and_then(|hidden| Some((hidden, *self.next_sequences.get(&hidden)?)))
     }
@@ -266,8 +270,8 @@ impl<'a> Ledger<'a> {
         note::partition_of(self.segment_set.bucket_id(), self.partition_count).map(PartitionId::get)
     }
 
-    /// Assigns up to `most(known)` lost notes to the end of `stream`, where `known` is the number of notes that the
-    /// stream has so far. Returns `known`, or 0 if no lost note is left to assign.
+    /// Assigns up to `most(known)` lost notes (internal log records) to the end of `stream`, where `known` is the
+    /// stream's length before the call. Returns `known`, or 0 if no lost note is left to assign.
     async fn place_notes(
         &mut self,
         stream: NoteStream,
@@ -294,8 +298,9 @@ impl<'a> Ledger<'a> {
         self.streams = BTreeMap::new();
     }
 
-    /// Assigns lost events to the streams named in corrupt frames, where the rest of the log confirms them. Streams
-    /// without a later event would otherwise reuse versions. Call it after the last frame.
+    /// Assigns lost events to the streams named in corrupt frames, if their versions and partition keys agree with the
+    /// rest of the log. Otherwise a stream that lost its newest events would reuse their versions. Call this after the
+    /// last frame.
     ///
     /// # Errors
     /// Fails if a stream cannot be looked up.
@@ -312,10 +317,11 @@ impl<'a> Ledger<'a> {
         Ok(())
     }
 
-    /// Records an intact frame. Returns false if it cannot continue the log.
+    /// Records the events of an intact frame as kept, and any skipped sequences and versions as lost. Returns `false`
+    /// if the frame does not fit into this log.
     ///
     /// # Errors
-    /// Fails if a stream cannot be looked up, or the frame contradicts others.
+    /// Fails if a stream cannot be looked up, or if the frame skips more stream versions than events were lost.
     pub(super) async fn take(&mut self, frame: &Frame, max_lost: u64) -> Result<bool, RepairError> {
         let header = &frame.header;
         match header.kind {
@@ -367,8 +373,8 @@ impl<'a> Ledger<'a> {
         Ok(true)
     }
 
-    /// Records as lost the events that removal notes in `frame` refer to but that no earlier frame contained. Returns
-    /// `false` if their partition is unknown, or if more than `max_lost` events would be lost in total.
+    /// If `frame` erases, trims or restores events that no earlier frame contained, records those events as lost.
+    /// Returns `false` if their partition is unknown, or if more than `max_lost` events would be lost in total.
     fn pass_targets(&mut self, frame: &Frame, max_lost: u64) -> bool {
         for removal in removals(frame, self.partition_count.into()) {
             let (Removal::Erase(targets) | Removal::Trim(targets) | Removal::Restore(targets)) =
@@ -404,15 +410,16 @@ impl<'a> Ledger<'a> {
         })
     }
 
-    /// Returns whether a frame can continue the log: its partition is in this bucket, and the events missing before it
-    /// fit into the lost bytes.
+    /// Returns whether a frame can belong to this log: its partition must be in this bucket, and the sequences that it
+    /// skips must not raise the total of lost events above `max_lost`.
     fn can_pass(&self, header: &FrameHeader, max_lost: u64) -> bool {
         let next = self.next_sequences.get(&header.partition);
         let missing = next.and_then(|next| header.first_sequence.checked_sub(*next));
         missing.is_some_and(|missing| missing <= max_lost.saturating_sub(self.lost_events))
     }
 
-    /// Records final gaps for the events that an index lists but no remaining frame has.
+    /// Records as lost the events at the end of each partition that the indexes list (`next_sequences`) but no
+    /// surviving frame contains.
     pub(super) fn end(&mut self, next_sequences: &[(u16, u64)]) {
         for (partition, next_sequence) in next_sequences {
             self.pass(AT_END, *partition, *next_sequence);
@@ -440,14 +447,14 @@ impl<'a> Ledger<'a> {
         }
     }
 
-    /// Returns the number of lost events of a partition that have no stream yet, from `first_gap` on.
+    /// Returns how many lost events of `partition` in `gaps[first_gap..]` are not assigned to a stream yet.
     fn room(&self, partition: u16, first_gap: usize) -> u64 {
         let gaps = self.gaps.iter().skip(first_gap).filter(|gap| gap.partition == partition);
         gaps.map(|gap| gap.unknown).sum()
     }
 
-    /// Assigns the lost events of a stream to the earliest free positions after its last event, since other streams may
-    /// need the later ones. Returns the last gap used.
+    /// Assigns the stream's `lost` events to the earliest unassigned sequences in `gaps[first_gap..]`, since other
+    /// streams may need the later sequences. Returns the index of the last gap used.
     fn place(&mut self, partition: u16, first_gap: usize, mut lost: LostRun) -> Option<usize> {
         let mut last = None;
         let gaps = self.gaps.iter_mut().enumerate().skip(first_gap);
@@ -464,7 +471,7 @@ impl<'a> Ledger<'a> {
     }
 }
 
-/// The sequence of the first event of a stream in `frame`.
+/// Returns the partition sequence of the stream's first event in `frame`.
 fn first_sequence_of(frame: &Frame, stream_id: &[u8]) -> Option<u64> {
     let event = event_keys(frame).ok()?.1.flatten().find(|it| it.stream_id == stream_id)?;
     Some(frame.header.first_sequence + u64::from(event.position))

@@ -21,10 +21,10 @@ use crate::segment::frame::{self, FRAME_ALIGN, FrameError, FrameHeader, FrameKin
 use crate::segment::reader::read_segment_header;
 use crate::segment::window::Window;
 
-/// The unreadable ranges of a bucket's log, up to where recovery would end it.
+/// The unreadable ranges (holes) within the part of a bucket's log that startup recovery accepts.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Holes {
-    /// The bucket.
+    /// The id of the inspected bucket.
     pub bucket_id: u16,
     /// The first holes in log order, at most [`MAX_LOST_FRAMES_LISTED`].
     pub holes: Vec<Hole>,
@@ -92,7 +92,7 @@ pub(super) async fn find(io: &Io, dir: &Path, bucket_id: u16) -> Result<Holes, R
     Ok(search.found)
 }
 
-/// The state of a search for holes.
+/// The state of a scan for the unreadable ranges of a log.
 struct Search {
     found: Holes,
     /// The next expected sequence of each partition.

@@ -67,7 +67,8 @@ pub(super) async fn copy(
     io.disk().sync_dir(&dir.join(DAMAGED_NAME)).await
 }
 
-/// Reads a range and retries unreadable pages, because this will be the only copy of the data.
+/// Reads `len` bytes at `offset` for the copy in `damaged/`. Retries unreadable pages, because the repair removes the
+/// original afterwards.
 async fn read_patiently(
     io: &Io,
     file: &Arc<dyn File>,

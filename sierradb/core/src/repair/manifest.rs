@@ -79,8 +79,8 @@ pub async fn rebuild_manifest(
         incarnation: accepted.incarnation.unwrap_or(fresh.incarnation),
         ..fresh
     };
-    // Requiring `Feature::Notes` stops releases that do not support notes from opening the directory. Newer releases
-    // restore the other required features from the notes at startup.
+    // If a log contains notes (internal log records), require `Feature::Notes` so that older releases refuse to open
+    // the directory. Newer releases restore the other required features from the notes at startup.
     if has_notes(io, dir, &manifest).await? {
         manifest.requires = Feature::Notes.into();
     }
@@ -148,7 +148,8 @@ async fn count_buckets(io: &Io, dir: &Path) -> Result<u16, RepairError> {
     Ok(count)
 }
 
-/// Returns whether the segment's header is readable. Fails if it names another bucket or disagrees with `sizes`.
+/// Returns whether the segment's header is readable. Fails if the header names another bucket, or if its segment size
+/// and partition count differ from `sizes`, which the first header sets.
 async fn take_header(
     io: &Io,
     path: &Path,

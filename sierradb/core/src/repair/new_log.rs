@@ -36,7 +36,7 @@ pub(super) fn new_name(segment: u64) -> String {
     format!("{segment:010}{NEW_SUFFIX}")
 }
 
-/// A log under construction.
+/// The writer of the new segments that a repair creates.
 pub(super) struct NewLog<'a> {
     io: &'a Io,
     dir: &'a Path,
@@ -107,7 +107,7 @@ impl<'a> NewLog<'a> {
         Ok(Self { io, dir, active, file, pending, append_time_ns: 0, waste, to_compact })
     }
 
-    /// The number of the last segment.
+    /// Returns the number of the segment being written.
     pub(super) fn number(&self) -> u64 {
         self.active.header().number
     }
@@ -131,8 +131,8 @@ impl<'a> NewLog<'a> {
         match kind {
             FrameKind::Transaction | FrameKind::Control => self.push(frame.entry(), term).await,
             FrameKind::NoOp => self.write(no_op(), term).await,
-            // A membership entry contains its own log index, so it becomes a no-op if it cannot keep that index. The
-            // state file still has the current members.
+            // A membership entry contains its own log index, so replace it with a no-op if it cannot keep that index.
+            // This is safe because the state file also stores the current members.
             FrameKind::Membership => {
                 self.pad_before(index).await?;
                 let is_in_place = self.active.end().next_index == index;
@@ -205,7 +205,8 @@ impl<'a> NewLog<'a> {
         Ok(self.active.end().end_offset)
     }
 
-    /// Compacts the segments that have become full, if they have enough removed events. They cannot be reopened afterwards.
+    /// Compacts the full segments in which enough events are erased or trimmed. `reopen` cannot continue a compacted
+    /// segment.
     pub(super) async fn compact(&mut self) -> Result<(), DiskError> {
         for number in std::mem::take(&mut self.to_compact) {
             let name = new_name(number);
@@ -271,13 +272,14 @@ fn no_op() -> LogEntry {
     LogEntry::without_events(FrameKind::NoOp, 0, Bytes::new())
 }
 
-/// Returns a run that puts `count` lost events, whose original stream is unknown, into a newly named stream.
+/// Returns a `LostRun` that assigns `count` lost events, whose original stream is unknown, to a new stream with a
+/// unique name.
 pub(super) fn unknown_run(io: &Io, partition: u16, count: u64) -> LostRun {
     let partition_key = uuid_v7_with_partition_hash_in(io, partition);
     LostRun::new(format!("{LOST_STREAM_PREFIX}{partition_key}").into(), partition_key, count)
 }
 
-/// Encodes a transaction body that contains `removal` as the bucket's removal note at `version`.
+/// Encodes a transaction body that stores `removal` at `version` of the bucket's internal removal stream.
 pub(super) fn note_body(
     io: &Io,
     bucket_id: u16,
@@ -289,7 +291,7 @@ pub(super) fn note_body(
     stand_ins(io, &LostRun { note: Some(removal), ..run }, version..version + 1, time_ns)
 }
 
-/// Returns the event name and the payload of the placeholders for `run`.
+/// Returns the event name and the payload to write in place of each lost event in `run`.
 fn content_of(run: &LostRun) -> (&'static str, Bytes) {
     run.note.as_ref().map_or((LOST_EVENT_NAME, Bytes::new()), Removal::encode)
 }

@@ -1,4 +1,5 @@
-//! Finds out whether the logs of a directory contain [notes](crate::base::note) or removed events, without its manifest.
+//! Detects whether a directory's logs contain [notes](crate::base::note) (internal log records) or removed events. A
+//! rebuilt manifest needs this to list the required features.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -20,8 +21,8 @@ use crate::segment::file::{ActiveSegment, SegmentFile};
 use crate::segment::frame::FrameKind;
 use crate::segment::reader::{FrameReader, read_segment_header};
 
-/// Returns whether any log in `dir`, laid out as in `manifest`, contains a note. Only segments without an index are
-/// scanned.
+/// Returns whether any log in `dir` contains a note (internal log record). `manifest` supplies the bucket and partition
+/// counts. Uses each segment's index file, and scans only segments that lack one.
 ///
 /// # Errors
 /// Fails if a bucket cannot be listed or a segment cannot be opened.
@@ -62,9 +63,10 @@ async fn has_partition(io: &Io, path: &Path, partition: u16) -> Result<bool, Rep
     Ok(false)
 }
 
-/// Returns the features that the erasures and trims in `dir` need. Without them, a server would show removed events.
+/// Returns the features that the manifest must require because of the erasures and trims in `dir`. Without those
+/// features, a server would show removed events.
 ///
-/// This reads all logs, because the notes that enabled these features may be lost, or stored on other nodes.
+/// This reads all logs, because the log records that enabled the features may be lost, or stored on other nodes.
 ///
 /// # Errors
 /// Fails on a disk error.

@@ -99,7 +99,8 @@ impl Rest {
     }
 }
 
-/// Durably saves the entries that end the new log.
+/// Durably saves the entries to append after the last copied frame, so that an interrupted repair can still append
+/// them.
 ///
 /// # Errors
 /// Fails on a disk error.

@@ -34,7 +34,7 @@ pub(super) struct Remains {
 pub(super) struct Known {
     /// The end of the last accepted frame.
     pub(super) end: LogEnd,
-    /// The number of bytes after `end` that may have been lost in other files.
+    /// The number of log bytes after `end` that may be missing from earlier segment files.
     pub(super) lost_bytes: u64,
     /// Whether to accept any valid header with a later index, without checking that it fits the log.
     pub(super) is_credulous: bool,
@@ -119,8 +119,8 @@ impl Remains {
         }
     }
 
-    /// Returns the intact or corrupt frame with this header, or `None` if neither its body nor a neighbouring frame
-    /// confirms the header. The scan passes over the user data of lost frames, which may look like a header.
+    /// Reads the frame that starts with `header`, which may have a corrupt body. Returns `None` if the body is invalid
+    /// and no neighbouring frame links to the header, because it could then be user data that only looks like a header.
     async fn take(&mut self, header: FrameHeader) -> Result<Option<Remain>, DiskError> {
         let offset = self.offset;
         let end_offset = offset.saturating_add(header.frame_len()).min(self.window.len());
@@ -152,8 +152,8 @@ impl Remains {
         Ok(Some(found))
     }
 
-    /// Returns whether `header` is plausible here. In particular, the frames missing before it must fit into the lost
-    /// bytes.
+    /// Returns whether `header` could belong to this log at the current offset. In particular, the log entries that its
+    /// index skips must fit into the bytes lost since the last frame.
     fn can_be(&self, header: &FrameHeader) -> bool {
         let Known { end, lost_bytes, is_credulous } = self.log;
         let lost_bytes = lost_bytes.saturating_add(self.offset.saturating_sub(end.end_offset));

@@ -1,9 +1,9 @@
-//! Keeps erasures and trims in effect when a repair loses some of the notes that record them in the log.
+//! Keeps erasures and trims in effect when a repair loses some of the log records (notes) that describe them.
 //!
-//! The file `removals` still has the effect of the lost notes, but backups and new replicas do not get that file. So
-//! the repair writes the effect back into the log: each lost note that was applied to the file is replaced by a note
-//! without targets, and new notes at the end of the log redo the removals. Any other lost note becomes a placeholder
-//! and is reported to the operator.
+//! The `removals` file still reflects the lost notes, but backups and new replicas do not get that file. So the repair
+//! writes their effect back into the log: it replaces each lost note that the file reflects with a no-op note, and
+//! appends new notes that redo the removals. Any other lost note becomes a placeholder event and is reported to the
+//! operator.
 
 use std::cmp::Reverse;
 
@@ -26,37 +26,37 @@ use crate::segment::frame::Frame;
 pub struct RemovalLoss {
     /// The number of lost events that had been trimmed. Their placeholders are trimmed too.
     pub trimmed_events: u64,
-    /// The number of lost erase and trim notes whose effect the repair recovers from the file `removals`.
+    /// The number of lost erase and trim log records whose effect the repair recovers from the `removals` file.
     pub recovered_notes: u64,
-    /// The number of lost erase and trim notes that cannot be recovered. The events that they removed become visible
-    /// again, unless their content has already been destroyed.
+    /// The number of lost erase and trim log records that cannot be recovered. The events that they removed become
+    /// visible again, unless their content has already been destroyed.
     pub lost_notes: u64,
-    /// The number of additional trimmed events that become visible again, because an unrecoverable note may have undone
-    /// their trim.
+    /// The number of additional trimmed events that become visible again, because an unrecoverable log record may have
+    /// undone their trim.
     pub undone_events: u64,
 }
 
-/// Replays a log's surviving removal notes into four states, which differ in their starting point and in how they treat
-/// lost notes.
+/// Replays a log's surviving erase and trim records into four `RemovalState`s, which differ in their starting point and
+/// in how they treat lost records. Comparing the states shows which records the repair must add.
 pub(super) struct Replays<'a> {
     manifest: &'a Manifest,
-    /// The number of notes that had been applied to the file `removals`.
+    /// The number of removal log records that the `removals` file reflects.
     saved_notes: u64,
-    /// Two states that start from the file `removals`. Lost notes that are newer than that file are treated as
-    /// placeholders in `goal`, and are ignored in `unharmed`.
+    /// The state that the repaired log must produce: the `removals` file plus the later log records, with placeholders
+    /// for lost records. `unharmed` is the same, except that it ignores lost records.
     goal: RemovalState,
     unharmed: RemovalState,
-    /// Two states that start empty. `blanked` ignores the lost notes that had been applied to the file `removals`, and
-    /// `plain` treats all lost notes as placeholders.
+    /// The state replayed from the log alone, treating the lost records that the `removals` file reflects as no-ops.
+    /// `plain` is the same, except that it treats all lost records as placeholders.
     blanked: RemovalState,
     plain: RemovalState,
 }
 
-/// The removal notes that a repair adds to the new log, and the repair's effect on erasures and trims.
+/// The removal records that a repair adds to the new log, and the repair's effect on erasures and trims.
 #[derive(Default)]
 pub(super) struct Plan {
     pub(super) loss: RemovalLoss,
-    /// The notes to append to the new log. Their stream versions start at `first_version`.
+    /// The removal records to append to the new log. Their stream versions start at `first_version`.
     pub(super) notes: Vec<Removal>,
     pub(super) first_version: u64,
 }
@@ -75,13 +75,13 @@ impl<'a> Replays<'a> {
         }
     }
 
-    /// Returns the four states, each with the note version below which that state ignores lost notes.
+    /// Returns the four removal states, each with the stream version below which it treats lost log records as no-ops.
     fn each(&mut self) -> [(&mut RemovalState, u64); 4] {
         let Self { goal, unharmed, blanked, plain, saved_notes, .. } = self;
         [(goal, 0), (unharmed, u64::MAX), (blanked, *saved_notes), (plain, 0)]
     }
 
-    /// Applies the removal notes of the next kept frame to all four states.
+    /// Applies the erase and trim records of the next surviving frame to all four removal states.
     pub(super) fn add(&mut self, frame: &Frame) {
         let partition_count = self.manifest.partition_count.into();
         for (state, blank_below) in self.each() {
@@ -89,7 +89,8 @@ impl<'a> Replays<'a> {
         }
     }
 
-    /// Chooses the replacements for the lost events and notes of `gaps`, and the notes to append to the log.
+    /// Decides what the repair writes in place of the lost events and log records in `gaps`, and which removal records
+    /// it appends to the log.
     pub(super) fn finish(mut self, io: &Io, bucket_id: u16, gaps: &mut [Gap]) -> Plan {
         let (manifest, stream_id) = (self.manifest, NoteStream::Removals.id());
         let is_hidden = |gap: &Gap| gap.partition >= manifest.partition_count;
@@ -107,8 +108,8 @@ impl<'a> Replays<'a> {
         let mut undone = self.unharmed.select(|it| it.trimmed.clone());
         undone.subtract(&self.goal.select(|it| it.trimmed.clone()));
         loss.undone_events = undone.len();
-        // If a lost note undid a trim, ignoring that note may make the trim final by mistake, which no later note can
-        // correct.
+        // If a lost record undid a trim, replacing that record with a no-op could wrongly make the trim permanent,
+        // which no later record can correct. Use placeholders instead in that case.
         let mut wrongly_final = final_trims(&self.blanked);
         wrongly_final.subtract(&final_trims(&self.goal));
         let (replayed, blank_below) = match wrongly_final.is_empty() {
@@ -147,13 +148,14 @@ fn final_trims(state: &RemovalState) -> EventSet {
     state.select(|it| &it.trimmed - &it.undoable)
 }
 
-/// Returns the maximum number of sequences that one removal note can list, at up to 10 bytes per sequence.
+/// Returns the maximum number of sequences that one removal log record can list, at up to 10 bytes per sequence.
 fn capacity(manifest: &Manifest) -> usize {
     let fitting = manifest.max_transaction_bytes.saturating_sub(NOTE_RESERVE_BYTES) / 10;
     usize::try_from(fitting).unwrap_or(usize::MAX).clamp(1, MAX_NOTE_TARGETS)
 }
 
-/// The notes that turn the state `from` into `to`. Trims that are not final begin their grace period again.
+/// Returns the removal log records that turn the state `from` into `to`. Applying them restarts the grace period of
+/// trims that can still be undone.
 fn notes_between(from: &RemovalState, to: &RemovalState, capacity: usize) -> Vec<Removal> {
     let mut erased = to.select(|it| it.erased.clone());
     erased.subtract(&from.select(|it| it.erased.clone()));
@@ -172,8 +174,9 @@ fn notes_between(from: &RemovalState, to: &RemovalState, capacity: usize) -> Vec
     notes
 }
 
-/// Assigns the trimmed sequences of `gap` to the streams that were trimmed, and returns the number of those sequences.
-/// Otherwise placeholders could be hidden in untrimmed streams and visible in trimmed streams.
+/// Reorders the placeholders in `gap` so that trimmed sequences go to streams that were trimmed. Otherwise placeholders
+/// could be hidden in untrimmed streams and visible in trimmed streams. Returns the number of trimmed sequences in
+/// `gap`.
 fn arrange(io: &Io, gap: &mut Gap, trimmed: &EventSet) -> u64 {
     let (partition, mut sequences) =
         (gap.partition, gap.first_sequence..gap.first_sequence + gap.count);

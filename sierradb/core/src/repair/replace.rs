@@ -40,7 +40,7 @@ pub(super) struct Replacement {
     pub(super) rest: Option<Rest>,
 }
 
-/// The length of a marker that includes a `Rest`: ten numbers and a checksum.
+/// The maximum length of the marker file in bytes: ten `u64` fields and a checksum.
 const MAX_LEN: usize = 11 * size_of::<u64>();
 
 impl Replacement {
@@ -125,8 +125,8 @@ impl Replacement {
         let ending = relink::load_ending(io, dir).await?;
         let mut log = NewLog::reopen(io, dir, self.last, rest.new_len).await?;
         loop {
-            // Deleting copied segments and compacting new segments is safe here, because resuming from the marker needs
-            // neither.
+            // The marker file now records the progress, so a resumed repair will not reread the copied old segments or
+            // append to the full new ones. It is therefore safe to delete and compact them.
             rest.delete_before(io, dir, self.rest.map_or(u64::MAX, |it| it.segment)).await?;
             log.compact().await?;
             let Some(left) = self.rest else { return Ok(()) };
@@ -156,8 +156,8 @@ impl Replacement {
         }
         damage_notes::forget_from(io, dir, (self.first, 0)).await?;
         delete_tag_indexes(io, root, bucket_id, self.first).await?;
-        // Without the file `removals`, startup applies all removal notes again, which also redacts the frames that the
-        // repair has corrected.
+        // Delete the `removals` file, so that startup replays all erase and trim records. That also redacts erased
+        // content in the frames that the repair made readable again.
         io.remove_if_present(&dir.join(REMOVALS_NAME)).await?;
         for entry in files_of(io, dir).await? {
             match SegmentFile::parse(&entry.name) {

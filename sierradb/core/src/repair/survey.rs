@@ -17,7 +17,7 @@ pub(super) struct Survey {
     pub(super) frame_count: u64,
     pub(super) partitions: Vec<LostPartition>,
     pub(super) unnamed_bytes: u64,
-    /// Lowest log index that a frame further on can have.
+    /// The lowest log index that the next frame found can have.
     next_index: u64,
 }
 

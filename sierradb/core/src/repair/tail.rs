@@ -26,7 +26,7 @@ use crate::store::folders::create_dirs;
 /// The data that truncating a corrupt log would discard. Any of it may have been acknowledged.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TailLoss {
-    /// The bucket.
+    /// The id of the corrupt bucket.
     pub bucket_id: u16,
     /// The number of the corrupt segment, in which the log is truncated.
     pub segment: u64,
@@ -71,7 +71,7 @@ pub struct LostFrame {
 /// The identifiable events that a partition loses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LostPartition {
-    /// The partition.
+    /// The id of the partition that loses the events.
     pub partition_id: u16,
     /// Lowest sequence lost.
     pub first_sequence: u64,
@@ -79,7 +79,7 @@ pub struct LostPartition {
     pub last_sequence: u64,
     /// The number of identified lost events.
     pub events: u64,
-    /// The number of lost events that are still intact.
+    /// The number of events in `events` that are intact, but are discarded because they follow the corruption.
     pub readable_events: u64,
 }
 

@@ -101,7 +101,7 @@ fn accept(dir: &Path, before: &[EventRecord]) -> (TailLoss, usize) {
 }
 
 #[test]
-fn placeholder_for_a_lost_note_does_not_count_as_a_stream() {
+fn repairing_a_lost_internal_log_record_does_not_increase_the_stream_count() {
     let (dir, io) = (tempfile::tempdir().unwrap(), Io::os());
     let db = options().open(dir.path()).unwrap();
     os::wait(db.require_features(crate::Feature::Notes.into())).unwrap();
@@ -141,7 +141,7 @@ fn corrupt_last_frame_is_reported_copied_and_truncated() {
 }
 
 #[test]
-fn tail_loss_lists_intact_frames_after_a_corrupt_one() {
+fn truncation_report_lists_the_intact_frames_after_a_corrupt_frame() {
     let (dir, before) = filled();
     damage_early(dir.path());
     let (loss, left) = accept(dir.path(), &before);
@@ -165,7 +165,7 @@ fn corrupt_segment_header_discards_that_segment_and_later_ones() {
 }
 
 #[test]
-fn tail_loss_discards_the_segments_after_a_missing_one() {
+fn repair_by_truncation_discards_the_segments_after_a_missing_segment() {
     let (dir, before) = filled();
     std::fs::remove_file(file(dir.path(), "0000000002.seg")).unwrap();
     let (loss, left) = accept(dir.path(), &before);
@@ -176,7 +176,7 @@ fn tail_loss_discards_the_segments_after_a_missing_one() {
 }
 
 #[test]
-fn truncation_is_refused_if_the_loss_differs_from_the_accepted_one() {
+fn truncation_is_refused_if_the_data_loss_differs_from_the_report_the_caller_accepted() {
     let (dir, _) = filled();
     let path = file(dir.path(), "0000000003.seg");
     damage_early(dir.path());

@@ -1,4 +1,4 @@
-//! Commits entries on a replica: moves them from the tail to the index, raises the watermarks and sends the replies.
+//! Commits log entries on a replica: indexes them, makes them visible to readers and acknowledges their appends.
 
 use std::borrow::Cow;
 
@@ -13,7 +13,8 @@ use crate::index::lookup::Segments;
 use crate::read::extend::extend_streams_of_replica;
 
 impl ReplicaLog {
-    /// Commits the entries up to `index`: makes them visible, and acknowledges the appends that this node planned.
+    /// Commits the entries up to `index`: makes them visible to readers, and acknowledges the appends that this node
+    /// accepted as leader.
     ///
     /// # Panics
     /// If one of the entries is not durable on this node.
@@ -35,7 +36,7 @@ impl ReplicaLog {
 }
 
 impl Shared {
-    /// Makes entries of one segment visible.
+    /// Indexes committed entries, which must all be in one segment, and makes them visible to readers.
     fn publish(&self, runs: &[TailRun]) {
         let last = runs.last().and_then(|run| run.frames.last());
         let (Some(first), Some(last)) = (runs.first(), last) else { return };

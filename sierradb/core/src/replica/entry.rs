@@ -67,7 +67,7 @@ impl ReplicaEntry {
         assert!(members.replicas().count() <= MAX_CHANGED_MEMBERS, "too many: {members:?}");
         let (index, body) = (members.index, [&members.encode(), table].concat());
         let entry = LogEntry::without_events(FrameKind::Membership, index - 1, body.into());
-        // Each replica re-encodes the frame for its actual position.
+        // The offset and previous checksum are dummy values. Each replica re-encodes the frame for its actual position.
         let place = FramePlace { index, term, prev_crc: 0, offset: FIRST_FRAME_OFFSET };
         let mut frame = Vec::new();
         frame::append(&entry, place, &mut frame);
@@ -187,7 +187,8 @@ pub(super) fn members_in(frame: &[u8]) -> Option<(Membership, Vec<u8>)> {
     Some((Membership::decode(&mut rest)?, rest.to_vec()))
 }
 
-/// Returns the stored size of an entry with a frame of `frame_len` bytes. Zero means a no-op that is not encoded yet.
+/// Returns the size in the log of an entry whose frame has `frame_len` bytes. A `frame_len` of 0 stands for a no-op
+/// entry that is not encoded yet.
 pub(super) fn stored_len(frame_len: usize) -> u64 {
     match u64::try_from(frame_len) {
         Ok(0) => frame::frame_len(0),
@@ -195,8 +196,8 @@ pub(super) fn stored_len(frame_len: usize) -> u64 {
     }
 }
 
-/// Entries queued for the writer, copied into one unshared buffer. Most are written straight from it, and the writer's
-/// thread does not contend for shared reference counts.
+/// Log entries queued for the writer, copied into one owned buffer. The writer can write most entries directly from
+/// this buffer, without contending with other threads for reference counts.
 #[derive(Debug, Default)]
 pub(super) struct Packed {
     /// The index of the first entry.

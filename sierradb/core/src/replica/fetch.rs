@@ -158,8 +158,8 @@ impl ReplicaLog {
             .or_else(|| sealed.map(|it| (Arc::clone(&it.file), it.index.footer().used_len)))
     }
 
-    /// Remembers where the next fetch will begin. After startup, few positions in an unsealed segment are known, so
-    /// each fetch would otherwise scan from the start of the segment.
+    /// Remembers the file position of the entry at which the next fetch will begin. After startup, few entry positions
+    /// in an unsealed segment are known, so each fetch would otherwise scan from the start of the segment.
     fn mark(&self, mark: Mark) {
         let is_sealed = mark.segment <= self.shared.bucket.segment_set.read().last_sealed();
         let marks = &mut self.shared.lock().marks;

@@ -1,6 +1,7 @@
-//! Short summaries of log entries, by which two replicas find out whether they hold the same history.
+//! Hashes of log entries, which two replicas compare to check that their logs are identical.
 //!
-//! Only frame headers are read. A header has the checksum of its body and of the header before it, and the scrub checks both.
+//! Reading the frame headers is enough: each contains the checksums of its body and of the previous header, and the
+//! scrub verifies both.
 
 use std::ops::RangeInclusive;
 

@@ -129,7 +129,7 @@ impl ReplicaLog {
         self.shared.bucket.id
     }
 
-    /// Returns whether this node may plan appends: the disk has room, and the log is not corrupt.
+    /// Returns whether this replica can accept new appends: the disk has room, and the log is not corrupt.
     pub fn takes_appends(&self) -> bool {
         *self.shared.bucket.admission().health() == Health::Serving
     }
@@ -206,7 +206,7 @@ impl ReplicaLog {
         }
     }
 
-    /// Starts planning appends on this node as the leader of `term`.
+    /// Starts accepting appends on this node as the leader of `term`.
     ///
     /// # Panics
     /// If the log has uncommitted entries.
@@ -216,8 +216,8 @@ impl ReplicaLog {
             let mut state = self.shared.lock();
             state.planned = state.end;
             assert!(state.tail.runs().next().is_none(), "a leader begins with a committed log");
-            // An earlier leader may have promised ordered readers that no append gets a time before the end of its
-            // lease.
+            // The previous leader may have promised time-ordered reads that no new append gets a timestamp before its
+            // lease ends. Advance the clock past that lease to keep the promise.
             let has_leases = std::mem::replace(&mut state.led_term, term) != term
                 && bucket.feed.features().contains(Feature::Order)
                 && !sierradb_io::mutant!(bucket.io, new_leader_skips_lease);
@@ -233,7 +233,7 @@ impl ReplicaLog {
         bucket.admission().lead(term, start);
     }
 
-    /// Stops planning appends on this node. In-flight appends fail with
+    /// Stops accepting appends, because this node is no longer the leader. In-flight appends fail with
     /// [`AppendError::NotLeader`](crate::AppendError::NotLeader), even if their entries are committed later.
     pub fn follow(&self) {
         self.shared.bucket.with_admission(|admission, _, answers| {
@@ -248,7 +248,8 @@ impl ReplicaLog {
         self.shared.bucket.admission().untaken_count() > 0
     }
 
-    /// Waits until all entries planned so far are visible. It may never return if this node loses leadership first.
+    /// Waits until all appends that are now in flight are committed and visible. May never return if this node loses
+    /// leadership first.
     pub async fn settled(&self) {
         let bucket = &self.shared.bucket;
         let Some(last) = bucket.admission().last_in_flight() else { return };

@@ -24,7 +24,8 @@ use crate::segment::reader::{FrameReader, ScanError, read_segment_header};
 use crate::segment::redact::filler_len;
 use crate::segment::space::zeros;
 
-/// Repairs one segment. It scans the segment and stops at each committed entry that is unreadable.
+/// Repairs one segment from other nodes' copies. It scans the segment, and asks the caller for a replacement of each
+/// unreadable committed entry.
 #[derive(Debug)]
 pub struct Mender {
     log: ReplicaLog,
@@ -140,12 +141,12 @@ impl Mender {
         Ok(None)
     }
 
-    /// Accepts a copy of the entry that [`Self::next`] returned. If the copy provably matches the original, it is
-    /// written durably, and the corrupt bytes are saved in `damaged/`. Otherwise it is buffered until a later entry
-    /// confirms it.
+    /// Accepts another node's copy of the entry whose index [`Self::next`] returned. If surviving checksums prove that
+    /// the copy matches the original, writes it durably and saves the corrupt bytes in `damaged/`. Otherwise buffers
+    /// the copy until a later entry's checksum confirms it.
     ///
     /// # Errors
-    /// [`MendError`]. Nothing was written, unless the disk has failed.
+    /// Fails with [`MendError`] if the copy does not match, in which case nothing was written, or on a disk error.
     pub async fn write(&mut self, entry: &ReplicaEntry) -> Result<(), MendError> {
         let before = self.segment.end();
         let is_next = entry.index == before.next_index && entry.term >= before.last_term;
@@ -175,8 +176,9 @@ impl Mender {
         }
     }
 
-    /// Returns whether the pending frame at `start` matches the original at `offset`, judging by the old header or else
-    /// by the next frame's link. Returns `None` if neither is readable.
+    /// Returns whether the replacement frame at `pending[start..]` matches the original frame at file offset `offset`.
+    /// Compares it with the original's header if that is intact, and otherwise with the next frame's `prev_crc`.
+    /// Returns `None` if neither header is readable.
     async fn is_proven(&self, start: usize, offset: u64) -> Result<Option<bool>, DiskError> {
         let file = self.file.raw.as_ref();
         let old = header_bytes(file, offset).await?;
@@ -201,8 +203,7 @@ impl Mender {
         let shared = &self.log.shared;
         let (io, file) = (&shared.bucket.io, &self.file.raw);
         let (start, end) = (self.whole.end().end_offset, self.segment.end().end_offset);
-        // Ignore errors: if a removal note is unreadable, the events that it erases are redacted once the note is
-        // repaired.
+        // Ignore errors: if an erase record is unreadable, its events are redacted later, once that record is repaired.
         shared.bucket.load_removals().await.unwrap_or_default();
         let _turn = self.file.rewrite_turn().await;
         expand(io, &shared.files.dir, self.file.number, &self.file.view).await?;
@@ -210,7 +211,8 @@ impl Mender {
             read(file.as_ref(), start - 1, 1).await?; // a partly written page must be readable
         }
         keep_copy(io, &shared.files.dir, self.file.number, file, start..end).await?;
-        // The node that sent these entries may have redacted fewer or more of their events than this node has.
+        // Redact the copied entries before writing them, because the sending node may not have redacted the same events
+        // as this node.
         let mut frames = Bytes::from(std::mem::take(&mut self.pending));
         if !mutant!(io, mend_restores_content) {
             frames = shared.bucket.stored_without_erased(frames);

@@ -12,7 +12,7 @@ use crate::base::event::EventRecord;
 
 #[doc(hidden)]
 impl ReplicaLog {
-    /// Returns whether the log has run out of disk space and the disk has not had room since.
+    /// Returns whether a log write has run out of disk space, and not enough space has been freed since.
     pub fn is_out_of_space(&self) -> bool {
         self.shared.bucket.is_out_of_space.load(Ordering::Relaxed)
     }
@@ -31,14 +31,14 @@ impl ReplicaLog {
         self.shared.bucket.known_commit.fetch_max(index, Ordering::Relaxed);
     }
 
-    /// Returns the number of removal notes available to compaction, including previewed notes that are not in this log
-    /// yet.
+    /// Returns the number of erase and trim records that compaction knows about, including those passed to
+    /// `preview_notes` that are not in this log yet.
     pub fn previewed_notes(&self) -> u64 {
         self.shared.bucket.removals.previewed_notes()
     }
 
-    /// Gives compaction the committed removal notes that this log has no room to store yet. They must continue from
-    /// [`Self::previewed_notes`].
+    /// Lets compaction apply committed erase and trim records that this log has no disk space to store yet. The stream
+    /// versions of `notes` must continue from [`Self::previewed_notes`].
     pub fn preview_notes(&self, notes: &[EventRecord]) {
         self.shared.bucket.removals.preview(notes);
     }

@@ -34,8 +34,8 @@ pub struct LogStart {
     pub open: Vec<ReplicaEntry>,
     /// The index and term of the log's last entry, or of the last one before corruption.
     pub last: (u64, u64),
-    /// The first index and the number of each term, ascending from (1, 1). It is empty if a corrupt entry hides a term
-    /// change. In that case, call [`ReplicaLog::terms`](super::ReplicaLog::terms) after the repair.
+    /// The (first log index, term) of each Raft term, ascending from (1, 1). Empty if a corrupt entry hides a term
+    /// change. In that case, call [`ReplicaLog::terms`](super::ReplicaLog::terms) after repairing the entry.
     pub terms: Vec<(u64, u64)>,
     /// Whether the replica may take part in consensus.
     pub standing: Standing,

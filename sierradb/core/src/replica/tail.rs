@@ -26,7 +26,7 @@ pub(crate) struct TailRun {
     pub(crate) frames: Vec<TailFrame>,
 }
 
-/// An entry of the tail.
+/// The header and position of a log entry that is durable but not yet known to be committed.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct TailFrame {
     pub(crate) header: FrameHeader,
@@ -45,7 +45,7 @@ pub(crate) enum Content {
 }
 
 impl TailRun {
-    /// Creates a run of one frame that was read from disk.
+    /// Creates a `TailRun` from a single frame that was read from disk.
     pub(crate) fn read(frame: Frame, segment: Arc<TailSegment>, term_before: u64) -> Self {
         let Frame { header, offset, body } = frame;
         let frames = vec![TailFrame { header, offset, term_before }];
@@ -56,7 +56,7 @@ impl TailRun {
         self.frames.last().map_or(0, |last| last.header.index)
     }
 
-    /// Returns the unmasked body of one of the run's entries.
+    /// Returns the unmasked body of the entry `of`, which must be in `self.frames`.
     pub(crate) fn body(&self, of: &TailFrame) -> Cow<'_, [u8]> {
         match &self.content {
             Content::Read(body) => Cow::Borrowed(body),
@@ -67,12 +67,13 @@ impl TailRun {
         }
     }
 
-    /// Returns the run's entries with their bodies.
+    /// Returns each entry in `self.frames` with its body.
     pub(crate) fn bodies(&self) -> impl Iterator<Item = (&TailFrame, Cow<'_, [u8]>)> {
         self.frames.iter().map(|it| (it, self.body(it)))
     }
 
-    /// Returns the file offset and the encoded bytes of the run, or `None` if it was read from disk.
+    /// Returns the file offset and the encoded bytes of these entries, or `None` if they were read from disk rather
+    /// than written by this process.
     pub(crate) fn stretch(&self) -> Option<(u64, Bytes)> {
         let Content::Written(start, bytes) = &self.content else { return None };
         let (first, last) = (self.frames.first()?, self.frames.last()?);
@@ -80,7 +81,7 @@ impl TailRun {
         Some((first.offset, bytes.slice(place(first.offset)..place(last.end_offset()))))
     }
 
-    /// Returns the run's entries as decoded frames.
+    /// Returns these entries as decoded frames.
     pub(crate) fn read_back(&self) -> impl Iterator<Item = Frame> {
         self.frames.iter().map(|it| {
             let body = Bytes::copy_from_slice(&self.body(it));
@@ -112,7 +113,7 @@ impl TailFrame {
     }
 }
 
-/// The entries after the committed ones, in log order.
+/// The log entries that are durable on this node but not yet known to be committed, in log order.
 #[derive(Debug)]
 pub(crate) struct Tail {
     /// The last entry known to be committed.

@@ -59,7 +59,8 @@ fn now(io: &Io) -> Arrival {
     Arrival { now: io.clock().now(), wall_ns: io.clock().wall_ns() }
 }
 
-/// Plans one append for each event id in `numbers`, and returns the resulting log entries, in term 2.
+/// Submits one append for each event id in `numbers`, and returns the resulting log entries of term 2 without storing
+/// them.
 fn planned(io: &Io, database: &Database, log: &ReplicaLog, numbers: &[u32]) -> Vec<ReplicaEntry> {
     for number in numbers {
         drop(database.begin_append_in(2, event(*number, 9_000), now(io)));
@@ -103,7 +104,7 @@ fn commit_makes_an_entry_visible_and_acknowledges_its_append() {
 }
 
 #[test]
-fn waiting_for_in_flight_entries_ends_at_commit_not_at_the_append_timeout() {
+fn log_entry_stays_in_flight_after_its_append_times_out_until_it_commits() {
     simulated(async |host| {
         let io = host.boot();
         let (database, log) = open(&io, 1).await;
@@ -120,7 +121,8 @@ fn waiting_for_in_flight_entries_ends_at_commit_not_at_the_append_timeout() {
     });
 }
 
-/// Fills the segment with a byte pattern, runs `write`, and returns the offset at which the pattern resumes.
+/// Returns the offset at which `write` stops writing to the first segment. Detects it by filling the file with a byte
+/// pattern beforehand.
 async fn end_of_writing(host: &SimHost, io: &Io, write: impl AsyncFnOnce()) -> usize {
     io.sleep(Duration::from_secs(1)).await; // wait for preallocation
     let files = host.files();
@@ -194,7 +196,7 @@ fn replacing_uncommitted_entries_across_segments_survives_a_restart() {
 }
 
 #[test]
-fn torn_batch_is_not_corruption_even_if_committed_on_other_nodes() {
+fn replica_does_not_report_a_torn_write_as_corruption_even_if_other_nodes_committed_it() {
     let entries = sierradb_io::sim::run(1, |host| async move {
         let io = host.boot();
         let (database, log) = open(&io, 1).await;
@@ -223,7 +225,7 @@ fn torn_batch_is_not_corruption_even_if_committed_on_other_nodes() {
 }
 
 #[test]
-fn waiting_for_planned_entries_ends_once_the_requested_count_is_reached() {
+fn leader_is_woken_only_when_the_requested_number_of_new_entries_is_queued() {
     simulated(async |host| {
         let io = host.boot();
         let (database, log) = open(&io, 1).await;
@@ -269,7 +271,7 @@ async fn cuts_twice(host: SimHost, first_cut: u64) {
 }
 
 #[test]
-fn second_truncation_clears_a_segment_that_the_first_left_empty() {
+fn log_recovers_after_truncating_to_a_segment_start_and_then_into_the_previous_segment() {
     for first_cut in 7..=9 {
         simulated(async |host| cuts_twice(host, first_cut).await); // segment 2 begins at one of these indexes
     }

@@ -31,7 +31,7 @@ pub(crate) struct ReplicaWriter {
     segment: Arc<TailSegment>,
 }
 
-/// Frames for one write.
+/// The frames that are written to disk together, with one sync.
 struct Batch {
     /// The file offset of the batch's first frame.
     offset: u64,
@@ -67,7 +67,8 @@ impl Run {
         self.bytes.get(self.len..).and_then(|rest| rest.get(..len)).unwrap_or_default()
     }
 
-    /// Returns the entries collected so far, and starts a new run at the next entry.
+    /// Removes and returns the bytes and headers of the entries collected so far. Collection restarts at the next
+    /// entry.
     fn end(&mut self) -> (Bytes, Vec<TailFrame>) {
         (self.bytes.split_to(std::mem::take(&mut self.len)), std::mem::take(&mut self.frames))
     }
@@ -208,8 +209,9 @@ impl ReplicaWriter {
         self.flush(batch).await
     }
 
-    /// Durably saves the membership of the next entry in the state file, so that startup need not search the log. The
-    /// previous membership is committed, or the leader would not have proposed this change.
+    /// Durably saves a membership change in the state file before its log entry is written, so that startup need not
+    /// search the log. Keeps the previous membership as the fallback: it must be committed, or the leader would not
+    /// have proposed this change.
     async fn note_change(&mut self, members: Membership) -> Result<(), Failure> {
         let slots = &mut self.writer.log.slots;
         if members.index <= slots.current().members.index || mutant!(self.io, change_not_noted) {
@@ -223,8 +225,8 @@ impl ReplicaWriter {
         Ok(())
     }
 
-    /// Adds the next entry of `run` to the end of the log in `batch`. A frame that was encoded for another position is
-    /// re-encoded.
+    /// Adds the next entry of `run` to `batch`, and advances the end of the log past it. Re-encodes the frame if it was
+    /// encoded for another position.
     fn place(&mut self, batch: &mut Batch, run: &mut Run, index: u64, term: u64, len: usize) {
         let place = self.writer.log.active.place(term);
         assert_eq!(place.index, index, "entries are stored in order");
@@ -334,7 +336,8 @@ impl ReplicaWriter {
         }
         let mut end = self.writer.log.active.end().end_offset;
         if let Some((_, newest)) = cut.back().filter(|(newest, _)| newest.header.number != last) {
-            // The active segment has only a header, which links to the truncated entries.
+            // The active segment contains only a header. Zero it too, because its checksum chain refers to entries that
+            // are being truncated.
             self.writer.log.file.zero_range(0, end).await?;
             self.writer.log.file.sync_data().await?;
             end = newest.end_offset();
@@ -409,7 +412,8 @@ impl ReplicaWriter {
 }
 
 impl ReplicaWriter {
-    /// Returns to the previous segment if the active one is empty and an entry of `stored_len` bytes fits there.
+    /// Moves the write position back to the previous segment if the active segment is empty and an entry of
+    /// `stored_len` bytes fits into the previous one.
     ///
     /// Segment boundaries depend only on the log's contents, so that all replicas have identical files: a new segment
     /// begins with the first entry that does not fit. If that entry is truncated or lost in a crash, a shorter one may

@@ -34,7 +34,8 @@ const fn multiply(mut a: u32, mut b: u32) -> u32 {
     product
 }
 
-/// Returns the bytes that give `message` the checksum `wanted` if they replace the four zeros at `start`.
+/// Returns the four bytes to write at offset `start` of `message` so that its CRC-32C becomes `wanted`. The four bytes
+/// at `start` must currently be zero.
 pub(super) fn fix_bytes(message: &[u8], start: usize, wanted: u32) -> [u8; 4] {
     let distance = message.len() - start;
     let factors = INVERSE_POWERS.iter().enumerate().filter(|(k, _)| distance >> k & 1 == 1);

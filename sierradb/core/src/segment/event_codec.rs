@@ -55,7 +55,8 @@ impl EventFlags {
     pub(crate) const REDACTED: Self = Self(4);
     /// The event's content was overwritten with filler bytes because the event was permanently trimmed.
     pub(crate) const COMPACTED: Self = Self(4 | 8);
-    /// The last extension is the salt of the transaction.
+    /// The event's last extension holds the transaction's salt: random bytes that keep the frame checksum from
+    /// revealing erased content.
     const SALTED: Self = Self(16);
 
     pub(super) const fn bits(self) -> u16 {
@@ -113,10 +114,10 @@ pub(crate) fn encoded_len(events: &[NewEventRef<'_>]) -> usize {
     events.fold(TRANSACTION_HEADER_LEN, usize::saturating_add)
 }
 
-/// Appends a transaction to `out`; the planner has checked all limits.
+/// Encodes a transaction and appends it to `out`. The caller must already have checked all size limits.
 ///
 /// # Panics
-/// If there is no event, or there are too many, or a part is longer than the format allows, or a stream id is empty.
+/// Panics if there are no events or too many, if a field is longer than the format allows, or if a stream id is empty.
 pub(crate) fn put_transaction<'a>(
     out: &mut Vec<u8>,
     partition_key: Uuid,
@@ -187,9 +188,10 @@ pub(crate) struct EventKeys<'a> {
     pub(crate) flags: EventFlags,
     pub(crate) stream_id: &'a [u8],
     pub(crate) name: &'a [u8],
-    /// Extensions without the salt, still encoded.
+    /// The event's encoded extensions, excluding the extension that holds `salt`.
     pub(crate) extensions: &'a [u8],
-    /// The salt of the transaction or, after a redaction, the bytes that keep the checksum valid.
+    /// The transaction's random salt, if this event stores it. A redaction replaces the salt with bytes that keep the
+    /// frame checksum valid.
     pub(crate) salt: Option<Salt>,
     pub(crate) metadata: &'a [u8],
     pub(crate) payload: &'a [u8],

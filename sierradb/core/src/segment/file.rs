@@ -110,7 +110,7 @@ pub(crate) struct SegmentHeader {
 }
 
 impl SegmentHeader {
-    /// Header of the first segment of a log.
+    /// Returns the header of a log's first segment.
     pub(crate) fn first(group: u16, segment_size_bytes: u64, partition_count: u32) -> Self {
         Self {
             group,

@@ -44,12 +44,12 @@ fn written() -> TestSegment {
 }
 
 #[test]
-fn segments_are_written_as_in_format_1_0() {
+fn segment_encoding_matches_the_format_1_0_fixture() {
     assert_eq!(written().bytes, FILE);
 }
 
 #[test]
-fn a_segment_of_format_1_0_is_read() {
+fn format_1_0_fixture_decodes_to_the_expected_frames_and_events() {
     let disk = file(FILE.to_vec());
     assert_eq!(now(read_segment_header(disk.as_ref())).as_ref(), Ok(written().segment.header()));
     let start = TestSegment::first(64 << 10).segment;

@@ -61,8 +61,8 @@ const _: () = assert!(FRAME_HEADER_LEN - CHECKED_FROM == 7 * size_of::<u64>());
 
 /// Returns the size of a frame with a body of `body_len` bytes, including its header and padding.
 pub(crate) const fn frame_len(body_len: u32) -> u64 {
-    // At least one pad byte ensures that a frame never ends in zero. The casts widen; `From` is unavailable in a `const
-    // fn`.
+    // Add at least one padding byte, so that a frame never ends in a zero byte. This uses widening `as` casts because
+    // `From` is unavailable in a `const fn`.
     ((FRAME_HEADER_LEN as u64 + body_len as u64) / FRAME_ALIGN + 1) * FRAME_ALIGN
 }
 
@@ -106,11 +106,11 @@ pub(crate) struct FramePlace {
 /// The checksums and the mask of a newly encoded frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Appended {
-    /// CRC of the header: `prev_crc` of the next frame.
+    /// The CRC of this frame's header. The next frame stores it as `prev_crc`.
     pub(crate) header_crc: u32,
     /// CRC of the body before masking.
     pub(crate) body_crc: u32,
-    /// Which pattern the body was masked with.
+    /// The number of the XOR pattern applied to the stored body, or 0 or 255 if none was applied.
     mask: u8,
 }
 
@@ -253,7 +253,7 @@ pub(crate) fn relink_damaged(
 /// A verified frame header: its checksum matches and all fields are valid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct FrameHeader {
-    /// CRC of the header; `prev_crc` of the next frame.
+    /// The CRC of this header. The next frame stores it as `prev_crc`.
     pub(crate) header_crc: u32,
     /// CRC of the body before masking.
     pub(crate) body_crc: u32,
@@ -404,7 +404,8 @@ pub(crate) fn decode(bytes: Bytes, offset: u64) -> Result<Frame, FrameError> {
     Bugs::default().decode(bytes, offset)
 }
 
-/// The frames in `bytes`, up to the first invalid one. Their offsets count from the start of `bytes`.
+/// Decodes the frames in `bytes`, stopping at the first invalid one. Their offsets are relative to the start of
+/// `bytes`.
 pub(crate) fn all(bytes: &Bytes) -> impl Iterator<Item = Frame> {
     let at = |offset: u64| decode(bytes.slice(usize::try_from(offset).ok()?..), offset).ok();
     std::iter::successors(at(0), move |frame| at(frame.end_offset()))
@@ -484,7 +485,7 @@ fn unmasked<'a>(header: &FrameHeader, stored: &'a [u8]) -> Cow<'a, [u8]> {
 pub(crate) enum FrameKind {
     /// An entry without effect, which a new leader appends first.
     NoOp = 1,
-    /// Events of one partition.
+    /// A transaction: one or more events of the same partition.
     Transaction = 2,
     /// A change of the replica set.
     Membership = 3,
@@ -501,7 +502,8 @@ impl FrameKind {
         }
     }
 
-    /// Returns the stored code. The compiler does not check that [`Self::from_code`] accepts a new one.
+    /// Returns the byte that represents this kind on disk. When adding a kind, also update [`Self::from_code`]: the
+    /// compiler does not check that it handles every code.
     pub(super) fn code(self) -> u8 {
         match self {
             Self::NoOp => 1,
@@ -641,10 +643,10 @@ impl LogEntry {
         )
     }
 
-    /// An entry without events.
+    /// Creates an entry without events, such as a no-op or a membership change.
     ///
     /// # Panics
-    /// If `kind` is a transaction or the body has 4 GiB or more.
+    /// Panics if `kind` is `Transaction` or the body is 4 GiB or larger.
     pub(crate) fn without_events(kind: FrameKind, commit_hint: u64, body: Bytes) -> Self {
         let fields =
             EntryFields { kind, partition: 0, event_count: 0, first_sequence: 0, commit_hint };

@@ -18,8 +18,8 @@ use super::frame::{FRAME_HEADER_LEN, SECTOR, pad_for};
 /// The mask value of a body that needs no masking.
 pub(crate) const NO_MASK: u8 = 0;
 
-/// The mask value used when every pattern leaves a zero slice. The body is stored unmasked, and is never classified as
-/// torn.
+/// The mask value used when every XOR pattern would leave a sector of the body (nearly) all zeros. The body is stored
+/// unmasked, and recovery never classifies it as a torn write.
 pub(crate) const NONE_HELPS: u8 = 255;
 
 /// The minimum number of non-zero bytes that a frame must have in each sector that it occupies.
@@ -52,8 +52,8 @@ pub(crate) fn apply(mask: u8, body: &mut [u8]) {
     }
 }
 
-/// Number of leading bytes of a body that share a sector with the last byte of its header, for a frame at
-/// `offset`. They need no mask: that sector is not all zero.
+/// Returns how many leading body bytes share a disk sector with the end of the header, for a frame at `offset`. These
+/// bytes need no masking, because the header already makes that sector non-zero.
 fn shielded_len(offset: u64) -> usize {
     let into_sector = offset % SECTOR;
     let start = usize::try_from(into_sector).unwrap_or(0) + FRAME_HEADER_LEN;
@@ -83,14 +83,15 @@ pub(crate) fn choose(body: &[u8], offset: u64) -> u8 {
     (1..=PATTERNS).find(|mask| leaves_solid(*mask)).unwrap_or(NONE_HELPS)
 }
 
-/// Returns how many non-zero bytes a body slice of this length needs, besides the padding.
+/// Returns how many of the `slice_len` body bytes in one sector must be non-zero, taking any padding in that sector
+/// into account.
 fn needed_of(slice_len: usize, pad_len: usize) -> usize {
-    // The padding is in the same sector as the body's last slice, unless that slice fills the sector.
+    // The padding shares a sector with the end of the body, unless the body fills that sector.
     let has_pad = u64::try_from(slice_len).is_ok_and(|len| len < SECTOR);
     if has_pad { SOLID.saturating_sub(pad_len) } else { SOLID }
 }
 
-/// Returns whether every slice of the unmasked `body` has enough non-zero bytes, as nearly all bodies do.
+/// Returns whether the unmasked `body` has enough non-zero bytes in every disk sector, as nearly all bodies do.
 fn is_solid_as_it_is(body: &[u8], offset: u64) -> bool {
     let pad_len = pad_for(body.len()).len();
     slices(body, offset).all(|slice| {
@@ -99,7 +100,7 @@ fn is_solid_as_it_is(body: &[u8], offset: u64) -> bool {
     })
 }
 
-/// Returns whether every slice of `body` has enough non-zero bytes after it is XORed with `pattern`.
+/// Returns whether `body` has enough non-zero bytes in every disk sector after it is XORed with `pattern`.
 fn is_solid(body: &[u8], offset: u64, pattern: [u8; 8]) -> bool {
     let pad_len = pad_for(body.len()).len();
     let mut start = shielded_len(offset);
@@ -155,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_in_the_headers_sector_need_no_mask() {
+    fn zero_body_within_the_same_sector_as_the_frame_header_is_not_masked() {
         assert_eq!(choose(&[0; 448], 4096), NO_MASK);
         assert_eq!(choose(&[0; 448 + 512], 4096), 1);
     }
@@ -176,7 +177,8 @@ mod tests {
 
     #[test]
     fn padding_counts_towards_the_non_zero_bytes_of_its_sector() {
-        // Two or more pad bytes are enough non-zero bytes for a slice, but one is not.
+        // A sector needs two non-zero bytes. An all-zero body therefore needs no mask with two padding bytes, but does
+        // with only one.
         assert_eq!(choose(&[0; 6], 4096 + 448), NO_MASK);
         assert_eq!(choose(&[0; 7], 4096 + 448), 1);
         assert_eq!(choose(&[0, 0, 0, 0, 0, 0, 1], 4096 + 448), NO_MASK);

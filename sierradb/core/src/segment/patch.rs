@@ -1,4 +1,5 @@
-//! Byte patches for stored frames. A patch repeats a short pattern, so a few bytes can describe filler of any length.
+//! Byte patches that redact stored frames. A patch repeats a short pattern, so a few bytes can describe an overwrite of
+//! any length.
 
 use std::ops::Range;
 
@@ -62,7 +63,7 @@ impl FramePatch {
             .is_ok_and(|it| it.end_offset() == self.place.end)
     }
 
-    /// The writes that apply the patches, each with its offset in the segment.
+    /// Returns the (segment offset, bytes) writes that apply the patches to the file.
     pub(crate) fn writes(&self) -> impl Iterator<Item = (u64, Bytes)> {
         self.patches.iter().map(|patch| {
             let mut bytes = vec![0; patch.len];

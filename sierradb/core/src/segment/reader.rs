@@ -33,8 +33,8 @@ pub(crate) struct FrameReader {
 }
 
 impl FrameReader {
-    /// Starts reading at the end of `segment`: after its header, or later if a checkpoint or an index covers the
-    /// earlier frames. The file length is read once, here.
+    /// Creates a reader that starts at `segment.end()`. That is the first frame for a new `ActiveSegment`, or a later
+    /// frame when resuming from a checkpoint or an index. The file length is read only once, in this call.
     ///
     /// # Errors
     /// Fails on a disk error.
@@ -91,7 +91,8 @@ impl FrameReader {
         }
         let want = usize::try_from(frame_len).unwrap_or(usize::MAX);
         self.window.load(offset, want).await?;
-        // A redaction may have changed the frame between two reads.
+        // If the frame was assembled from two reads and fails its checksum, read it again in one piece. A redaction may
+        // have changed it between the reads.
         if self.window.is_joined(offset)
             && self.bugs.body(&header, self.window.loaded(offset)).is_err()
         {
@@ -224,7 +225,7 @@ pub(crate) enum ScanError {
     /// The disk failed.
     #[error(transparent)]
     Disk(#[from] DiskError),
-    /// No valid frame that continues the log.
+    /// The scan reached bytes that are not a valid next frame of this log.
     #[error(transparent)]
     Bad(#[from] BadFrame),
 }

@@ -31,7 +31,7 @@ pub(crate) const FIX_LEN: usize = 4;
 #[derive(Debug)]
 pub(crate) struct Redacted {
     pub(crate) frame: Frame,
-    /// Whether tags were removed, which secondary indexes may still list.
+    /// Whether the redaction removed any event tags. Secondary indexes may still contain those tags.
     pub(crate) had_tags: bool,
     /// The changes to the body, before masking.
     patches: Vec<Patch>,
@@ -58,11 +58,11 @@ pub(crate) fn content_len(extensions: &[u8], metadata: &[u8], payload: &[u8]) ->
         + payload.len()
 }
 
-/// Adds the flags that `flags_of` returns for each sequence, and redacts the events that get [`EventFlags::REDACTED`].
-/// Returns `None` if nothing changes.
+/// Returns a copy of `frame` in which each event also has the flags that `flags_of` returns for its sequence. Events
+/// with [`EventFlags::REDACTED`] have their content overwritten. Returns `None` if nothing changes.
 ///
 /// # Errors
-/// The body is not a transaction.
+/// Fails if the body is not a valid transaction.
 pub(crate) fn redact(
     frame: &Frame,
     flags_of: impl Fn(u64) -> EventFlags,
@@ -101,8 +101,8 @@ pub(crate) fn redact_with(
             continue;
         }
         fix_at.get_or_insert(end - FIX_LEN);
-        // An earlier redaction may have put its checksum fix bytes into the first event that it redacted. Overwrite
-        // them with filler.
+        // Also rewrite the first event that is already redacted. An earlier redaction may have stored the bytes that
+        // keep the checksum valid there, and they must be reset to filler.
         let may_have_fix = event.flags.contains(EventFlags::REDACTED)
             && !std::mem::replace(&mut has_old_fix, true);
         if flags != event.flags || may_have_fix {
@@ -125,7 +125,7 @@ pub(crate) fn redact_with(
     Ok(Some(Redacted { frame, had_tags, patches }))
 }
 
-/// The patches that redact the event at `start`.
+/// Returns the patches that redact `event`, which begins at offset `start` of the frame body.
 fn patches_of(
     event: &EventKeys<'_>,
     start: usize,

@@ -24,7 +24,7 @@ use crate::base::options::Preallocate;
 pub(crate) struct ReadyMark(Arc<AtomicU64>);
 
 impl ReadyMark {
-    /// Exclusive end of the bytes that may be written.
+    /// Returns the file offset at which the preallocated space ends. The writer must not write past it.
     pub(crate) fn get(&self) -> u64 {
         self.0.load(Ordering::Acquire)
     }
@@ -110,7 +110,7 @@ impl SegmentSpace {
         &self.file
     }
 
-    /// Returns the end mark of the preallocated space, to share with the writer.
+    /// Returns a shared handle from which the log writer reads where the preallocated space ends.
     pub(crate) fn mark(&self) -> ReadyMark {
         self.ready.clone()
     }
@@ -156,9 +156,9 @@ impl SegmentSpace {
         Ok(())
     }
 
-    /// Lowers `ready` to exclude the space from `offset` on that is reserved but not zeroed, so that later
-    /// preallocation zeroes it. The writer must not have been granted that space. Returns false if there is no such
-    /// space.
+    /// Lowers `ready` so that it excludes the space from `offset` on that was allocated without being zeroed. Later
+    /// preallocation then zeroes that space. The caller must ensure that the log writer is not about to use it. Returns
+    /// `false` if there is no such space.
     pub(crate) fn take_back(&self, offset: u64) -> bool {
         let from = self.reserved_from.swap(u64::MAX, Ordering::AcqRel).max(offset);
         self.ready.0.fetch_min(from, Ordering::AcqRel) > from

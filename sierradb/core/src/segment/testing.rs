@@ -19,7 +19,7 @@ pub(crate) struct TestSegment {
 }
 
 impl TestSegment {
-    /// The first segment of bucket 0, without frames.
+    /// Creates an empty first segment for bucket 0.
     pub(crate) fn first(segment_size_bytes: u64) -> Self {
         Self::from_header(SegmentHeader::first(1, segment_size_bytes, 32))
     }

@@ -1,8 +1,8 @@
-//! A segment as readers see it, while its file is redacted in place or replaced by a compacted one.
+//! Gives readers a consistent view of a segment while its file is redacted in place or replaced by a compacted file.
 //!
 //! # Invariant
-//! One read returns each frame either as it was before a change or as it is after it. A reader that joins a frame from
-//! several reads can get a mix of both, so it reads the frame again in one piece before it reports corruption.
+//! A single read returns each frame either entirely before or entirely after a change. A frame assembled from several
+//! reads can mix old and new bytes, so the reader must reread it in one piece before reporting corruption.
 
 use std::fmt;
 use std::sync::{Arc, PoisonError, RwLock};
@@ -38,7 +38,7 @@ impl ViewState {
 }
 
 impl SegmentView {
-    /// The view of a file that is not compacted.
+    /// Creates a view of an uncompacted segment file.
     pub(crate) fn new(file: Arc<dyn File>) -> Arc<Self> {
         let state = ViewState { file, compacted: None, patches: Arc::default(), generation: 0 };
         Arc::new(Self { state: RwLock::new(Arc::new(state)) })
@@ -54,7 +54,7 @@ impl SegmentView {
         self.state.read().unwrap_or_else(PoisonError::into_inner).generation
     }
 
-    /// Applies `patches` to all reads from now on, in place of the previous ones.
+    /// Replaces the redaction patches that all later reads apply to the file's bytes.
     pub(crate) fn show(&self, patches: Arc<[FramePatch]>) {
         self.change(|state| state.patches = patches);
     }

@@ -40,8 +40,8 @@ impl Window {
         Self { around: goes_around.then(Around::again), ..self }
     }
 
-    /// Marks this as the first scan of the file, so that it fails if no page is readable. A one-page file is exempt,
-    /// because one bad sector would look the same as a failed disk.
+    /// Makes the scan fail if none of the file's pages is readable, which suggests a failed disk. Use this for the
+    /// first scan of a file. It has no effect on a one-page file, where one bad sector would have the same result.
     #[must_use]
     pub(crate) fn at_first(self) -> Self {
         let is_telling = self.len > PAGE_BYTES;

@@ -52,7 +52,7 @@ use crate::store::{Holding, Store};
 #[derive(Debug, Clone)]
 pub struct Database {
     pub(crate) store: Arc<Store>,
-    /// Whether this handle may read the hidden partitions, which store internal notes.
+    /// Whether this handle may read the hidden partitions, which store notes (internal log records).
     pub(super) sees_notes: bool,
     pub(super) showing: Showing,
 }
@@ -193,8 +193,8 @@ impl Database {
     ) -> Result<Option<EventRecord>, ReadError> {
         let hinted = self.store.partition_of_key(event_id);
         let found = find_event::read_event(buckets, hinted, event_id, self.showing).await?;
-        // Do not return internal notes. This cannot hide a client's event with the same id, because the note partitions
-        // have the highest numbers and match last.
+        // Do not return internal log records. This cannot hide a client's event with the same id: the lookup prefers
+        // lower partitions, and internal partitions have the highest numbers.
         Ok(found.filter(|event| event.partition_id.get() < self.partition_count()))
     }
 
@@ -356,7 +356,7 @@ impl Database {
         WatchAll::new(self.store.feed.clone())
     }
 
-    /// The partition that a partition key hashes to.
+    /// Returns the partition that a partition key hashes to.
     pub fn partition_of_key(&self, partition_key: Uuid) -> PartitionId {
         self.store.partition_of_key(partition_key)
     }
@@ -366,7 +366,8 @@ impl Database {
         self.store.settings().partition_count
     }
 
-    /// The database id. It is generated when the data directory is created, and a file copy of the directory has the same id.
+    /// Returns the database id. It is generated when the data directory is created, and a file copy of the directory
+    /// has the same id.
     pub fn identity(&self) -> Uuid {
         self.store.settings().incarnation
     }
@@ -381,7 +382,8 @@ impl Database {
         self.store.settings().segment_size_bytes
     }
 
-    /// The reason why a bucket rejects appends, or `None` if it accepts them or is not stored on this node.
+    /// Returns the reason why a bucket rejects appends, or `None` if the bucket accepts them or is not stored on this
+    /// node.
     pub fn refusal(&self, bucket_id: u16) -> Option<String> {
         let bucket = self.store.bucket(PartitionId::new(bucket_id))?;
         let refusal = bucket.admission().health().refusal(bucket.id);
@@ -425,10 +427,10 @@ impl Database {
         self.store.indexes.set_filter_memory(max_bytes);
     }
 
-    /// Limits the memory that caches the latest versions of streams in sealed segments. The default is
-    /// [96 MiB](crate::base::limits::DEFAULT_HEAD_BYTES).
+    /// Limits the memory that caches the latest versions of streams in sealed segments. The default is [96
+    /// MiB](crate::base::limits::DEFAULT_HEAD_BYTES).
     ///
-    /// A stream takes 16 bytes. If it does not fit, its next append needs a 4 KiB read.
+    /// Each cached stream uses 16 bytes. An append to an uncached stream needs a 4 KiB disk read.
     pub fn set_head_memory(&self, max_bytes: u64) {
         self.store.indexes.set_head_memory(max_bytes);
     }
@@ -455,17 +457,18 @@ impl Database {
         self.store.scrub.set_pace(interval, bytes_per_second);
     }
 
-    /// Starts a scrub pass that does not pause between segments, unless such a pass is running. Returns immediately.
+    /// Starts a background integrity scan (scrub) of all segments, without the usual pauses between segments. Does
+    /// nothing if an earlier call's scan is still running. Returns immediately.
     pub fn scrub_now(&self) {
         self.store.scrub.hurry();
     }
 
-    /// The progress of the scrub.
+    /// Returns the progress of the background integrity scan (scrub).
     pub fn scrub_stats(&self) -> ScrubStats {
         self.store.scrub.stats()
     }
 
-    /// The known corrupt locations, each with its bucket id.
+    /// Returns the known corrupt locations, each with its bucket id.
     pub fn damaged_places(&self) -> Vec<(u16, DamagedPlace)> {
         let of_bucket = |bucket: &Arc<Bucket>| {
             std::iter::repeat(bucket.id).zip(bucket.segment_set.damaged_places())
@@ -604,11 +607,11 @@ impl Database {
         Ok((Self::of(store), replicas))
     }
 
-    /// Opens a bucket as replica `id`, which must never have been used before. An existing log is kept. `members` must be
-    /// committed, and membership changes up to that one are skipped.
+    /// Opens a bucket as replica `id`, which must never have been used before. An existing log is kept. `members` must
+    /// be a committed membership. The replica ignores membership changes in the log up to `members.index`.
     ///
-    /// This waits until all clones of the bucket's previous [`ReplicaLog`] are dropped. For each bucket, only one call of this
-    /// method or of [`Database::remove_replica`] may run at a time.
+    /// This waits until all clones of the bucket's previous [`ReplicaLog`] are dropped. For each bucket, only one call
+    /// of this method or of [`Database::remove_replica`] may run at a time.
     ///
     /// # Errors
     /// [`OpenError`]. The bucket then stays closed.
@@ -647,10 +650,12 @@ impl Database {
         self.store.set_replica_aside(bucket_id).await
     }
 
-    /// As [`Database::begin_append`], for a caller that reads the clocks once for several appends.
+    /// Like [`Database::begin_append`], but takes the arrival time, so that a caller can read the clocks once for
+    /// several appends.
     ///
-    /// Append times never decrease within a bucket, whatever `arrival` says, and its wall time is capped at the largest
-    /// valid timestamp. Its monotonic time must come from this database's clock, because the append timeout starts there.
+    /// The wall time in `arrival` is capped at the largest valid timestamp, and append times within a bucket never
+    /// decrease even if it does. The monotonic time in `arrival` starts the append timeout, so it must come from this
+    /// database's clock.
     pub fn begin_append_at(&self, transaction: Transaction, arrival: Arrival) -> PendingAppend {
         self.begin(transaction, Some(arrival), None)
     }

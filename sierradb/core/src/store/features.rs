@@ -1,4 +1,5 @@
-//! Enables [features](crate::base::features) in the manifest, and restores them at startup from the notes in the log.
+//! Enables [features](crate::base::features) in the manifest, and restores them at startup from notes (internal log
+//! records).
 //!
 //! The partition key rule `braces` is such a feature. It is written with a database's first manifest, so a crash cannot
 //! leave the new database without its key rule.
@@ -23,15 +24,15 @@ use crate::directory::log_ends::{self, files_of};
 use crate::directory::manifest::Manifest;
 
 impl Store {
-    /// Returns the hidden partition that stores a bucket's internal notes, or `None` if the partition count leaves no
-    /// ids for hidden partitions.
+    /// Returns the hidden partition that stores a bucket's notes (internal log records). Returns `None` if the database
+    /// has so many partitions that no ids remain for hidden ones.
     pub(crate) fn hidden_partition(&self, bucket_id: u16) -> Option<PartitionId> {
         let Manifest { partition_count, bucket_count, .. } = self.settings;
         note::count_with_hidden(partition_count, bucket_count)?;
         note::partition_of(bucket_id, partition_count)
     }
 
-    /// Returns the bucket's hidden partition if it contains at least one note.
+    /// Returns the bucket's hidden partition if it contains at least one note (internal log record).
     pub(super) fn used_hidden_partition(&self, bucket: &Bucket) -> Option<PartitionId> {
         self.hidden_partition(bucket.id).filter(|hidden| self.feed.watermark(*hidden) > 0)
     }
@@ -40,10 +41,10 @@ impl Store {
         self.buckets().iter().any(|it| self.used_hidden_partition(it).is_some())
     }
 
-    /// Adds to the manifest the features that notes in the log have enabled. A restored or rebuilt manifest lacks them.
+    /// Adds to the manifest the features that the log records as enabled. A restored or rebuilt manifest lacks them.
     ///
     /// # Errors
-    /// [`OpenError::Format`] if a note enables a feature that this release does not support.
+    /// [`OpenError::Format`] if the log enables a feature that this release does not support.
     pub(super) async fn recover_features(self: &Arc<Self>) -> Result<(), OpenError> {
         if !self.has_notes() {
             return Ok(());
@@ -81,9 +82,10 @@ async fn is_unused(io: &Io, dir: &Path) -> Result<bool, OpenError> {
 }
 
 impl Database {
-    /// The rule by which a server derives the default partition key of a stream. It is fixed when the database is created.
+    /// Returns the rule by which a server derives the default partition key of a stream. The rule is fixed when the
+    /// database is created.
     ///
-    /// The methods of this type do not apply it: [`Database::append`] always uses the whole stream id.
+    /// `Database` itself ignores the rule: [`Database::append`] always derives the key from the whole stream id.
     pub fn key_rule(&self) -> KeyRule {
         match self.features().contains(Feature::BraceKeys) {
             true => KeyRule::Braces,
@@ -110,7 +112,7 @@ impl Database {
             create_dirs(&world, &dir).await?;
             let _lock = lock(&world, &dir).await?;
             if is_unused(&world, &dir).await? {
-                // The first startup creates the folders of the buckets.
+                // Write only the manifest. The bucket directories are created when the database is first opened.
                 let requires = Feature::BraceKeys.into();
                 Manifest { requires, ..Manifest::create(&world, &options) }
                     .store(&world, &dir)
@@ -121,8 +123,8 @@ impl Database {
         on_own_thread(io, work).await
     }
 
-    /// Records the key rule `braces` as a note in the log, if this single-node database uses that rule and has no such
-    /// note yet. Restores and manifest rebuilds recover the key rule from the note.
+    /// Records in the log that this single-node database uses the partition key rule `braces`. Does nothing if it uses
+    /// another rule or the record exists. Restores and manifest rebuilds recover the rule from this record.
     ///
     /// # Errors
     /// [`AppendError`] if bucket 0 cannot be read or written.
@@ -133,13 +135,13 @@ impl Database {
         self.record_feature(Feature::BraceKeys).await
     }
 
-    /// Appends a note that records `feature` as enabled, unless the log already has such a note. This is for a
-    /// single-node database whose manifest requires the feature.
+    /// Appends a log record that marks `feature` as enabled, unless the log already has one. This is for a single-node
+    /// database whose manifest requires the feature.
     ///
     /// # Errors
     /// [`AppendError`] if bucket 0 cannot be read or written.
     pub async fn record_feature(&self, feature: Feature) -> Result<(), AppendError> {
-        // A corrupt note must not disable a feature, so treat the note as missing and append it again.
+        // A corrupt log record must not disable a feature, so treat the record as missing and append it again.
         let is_noted = match self.needed_features().await {
             Ok(noted) => noted.contains(feature),
             Err(ReadError::Damaged { .. }) => false,
@@ -152,7 +154,7 @@ impl Database {
         Ok(())
     }
 
-    /// Returns whether `feature` is enabled by a note that is newer than the last corrupt feature note.
+    /// Returns whether a readable log record after the last corrupt feature record enables `feature`.
     async fn is_noted_after_corruption(&self, feature: Feature) -> bool {
         let Some(hidden) = self.hidden_partition(0) else { return false };
         let range = ReadRange { direction: Direction::Backward, ..ReadRange::from(0, usize::MAX) };
@@ -160,14 +162,14 @@ impl Database {
         notes.is_ok_and(|it| note::enabled_by(&it.events).is_ok_and(|it| it.contains(feature)))
     }
 
-    /// Returns a handle that can also read the hidden partitions.
+    /// Returns a handle that can also read the hidden partitions, which store notes (internal log records).
     #[must_use]
     pub fn with_notes(&self) -> Self {
         Self { sees_notes: true, ..self.clone() }
     }
 
-    /// Returns the hidden partition that stores a bucket's internal notes, or `None` if the partition count leaves no
-    /// ids for hidden partitions.
+    /// Returns the hidden partition that stores a bucket's notes (internal log records). Returns `None` if the database
+    /// has so many partitions that no ids remain for hidden ones.
     pub fn hidden_partition(&self, bucket_id: u16) -> Option<PartitionId> {
         self.store.hidden_partition(bucket_id)
     }
@@ -207,18 +209,18 @@ impl Database {
         on_own_thread(&store.io, work).await
     }
 
-    /// Returns the features that notes in the log have enabled, even if a disk error kept startup from adding them to
-    /// the manifest.
+    /// Returns the features that the log records as enabled, even if a disk error kept startup from adding them to the
+    /// manifest.
     pub(crate) async fn needed_features(&self) -> Result<Features, ReadError> {
         if !self.store.has_notes() {
             return Ok(Features::default());
         }
         let notes = self.with_notes().local_feature_notes().await?;
-        // `enabled_by` cannot fail here, because startup rejects notes with unknown features.
+        // `enabled_by` cannot fail here, because startup rejects a log that enables unknown features.
         Ok(note::enabled_by(&notes).unwrap_or_default().union(Feature::Notes.into()))
     }
 
-    /// Returns the notes of the stream [`NoteStream::Features`] that are stored on this node.
+    /// Returns this node's records in the internal stream [`NoteStream::Features`], which lists the enabled features.
     async fn local_feature_notes(&self) -> Result<Vec<EventRecord>, ReadError> {
         let bucket = self.store.bucket(PartitionId::new(0));
         let Some(hidden) = bucket.and_then(|it| self.store.used_hidden_partition(&it)) else {
@@ -279,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn bucket_statistics_exclude_internal_notes() {
+    fn bucket_statistics_exclude_internal_log_records() {
         run(1, |host| async move {
             let io = host.boot();
             let database =

@@ -76,8 +76,9 @@ async fn make_dir(io: &Io, dir: &Path) -> Result<(), OpenError> {
     }
 }
 
-/// Durably creates `dir` and its missing parents. The deepest existing directory is made durable too, since its creator
-/// may have been killed before the sync. Its ancestors were durable before it was created.
+/// Durably creates `dir` and its missing parents. Also syncs the entry of the deepest directory that already exists,
+/// since the process that created it may have been killed before syncing. Higher directories need no sync, because each
+/// level is synced before the next is created.
 pub(crate) async fn create_dirs(io: &Io, dir: &Path) -> Result<(), OpenError> {
     let mut missing = Vec::new();
     let mut at = dir;

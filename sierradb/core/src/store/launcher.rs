@@ -47,8 +47,8 @@ pub(super) struct Running {
 }
 
 impl Launcher {
-    /// Starts a bucket and registers it as open. On a single node it returns the writer unstarted, because those
-    /// writers share threads.
+    /// Starts a bucket's tasks and registers the bucket as open. On a single node, returns the log writer for the
+    /// caller to start, because the writers of several buckets may share a thread.
     pub(super) fn start(
         &self,
         recovered: Recovered,

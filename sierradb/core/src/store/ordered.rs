@@ -21,7 +21,8 @@ use crate::segment::event_codec::append_time_of_body;
 /// An event with the append time of its transaction, in nanoseconds since the Unix epoch.
 pub type TimedEvent = (u64, EventRecord);
 
-/// Collects the events of a partition read with their append times. Each `EventRef::body` must be a whole frame body.
+/// A visitor that collects events together with their append times. It reads each time from `EventRef::body`, which
+/// must therefore be a whole frame body.
 struct Timed(Vec<TimedEvent>);
 
 impl EventVisitor for Timed {
@@ -73,8 +74,8 @@ impl Database {
         Ok(Horizon::new(time_ns, &buckets))
     }
 
-    /// Closes `time_ns` in a bucket, so that no further event can appear at or before that time. In a cluster, this
-    /// node must lead the bucket in `term`, and the caller must afterwards confirm that it still does.
+    /// Ensures that no further event with an append time at or before `time_ns` can appear in a bucket. In a cluster,
+    /// this node must lead the bucket in `term`, and the caller must afterwards confirm that it still does.
     ///
     /// # Errors
     /// [`ReadError::NoLeader`] if this node does not lead the bucket, and otherwise as [`Database::horizon`].
@@ -111,8 +112,9 @@ impl Database {
         Ok(ClosedBucket { newest_ns, ends: partitions.map(end).collect() })
     }
 
-    /// Extends the lease by committing a tick note, unless the log already forces later leaders to assign times after
-    /// `time_ns`.
+    /// Ensures that future leaders of the bucket assign append times after `time_ns`. A new leader starts
+    /// `ORDER_LEASE_NS` after the log's newest timestamp, so if that is too early, this commits a tick (an internal log
+    /// record with a new timestamp).
     async fn renew_lease(&self, bucket: &Bucket, time_ns: u64, term: u64) -> Result<(), ReadError> {
         let io = &self.store.io;
         let _turn = bucket.times.tick_turn.lock().await;

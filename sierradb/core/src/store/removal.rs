@@ -27,7 +27,7 @@ use crate::read::visibility::Showing;
 use crate::segment::event_codec::{append_time_of_body, is_salted};
 use crate::segment::redact::{FIX_LEN, content_len};
 
-/// The maximum size in bytes of one varint-encoded sequence in a removal note.
+/// The maximum size in bytes of one varint-encoded sequence in an erase or trim log record.
 const TARGET_BYTES: u64 = 7;
 
 #[doc(hidden)]
@@ -39,13 +39,14 @@ impl Database {
         Self { showing: Showing::WithTrimmed, ..self.clone() }
     }
 
-    /// Sets whether new transactions get a salt. Salting is initially on for a single-node database, and off for a
-    /// cluster node.
+    /// Sets whether new transactions include a random salt, which keeps their checksum from revealing content that is
+    /// later erased. Salting is initially on for a single-node database, and off for a cluster node.
     pub fn set_salting(&self, is_on: bool) {
         self.store.feed.set_salting(is_on);
     }
 
-    /// Returns the maximum number of events that one removal note can list, leaving room for 600 bytes of metadata.
+    /// Returns the maximum number of events that one erase or trim log record can list, leaving room for 600 bytes of
+    /// metadata.
     pub fn note_capacity(&self) -> usize {
         let fitting =
             self.max_transaction_bytes().saturating_sub(NOTE_RESERVE_BYTES) / TARGET_BYTES;
@@ -70,15 +71,17 @@ impl Database {
         )
     }
 
-    /// Returns a bucket's erase and trim status, after applying all removal notes that are committed on this node.
+    /// Returns a bucket's erase and trim status, after applying all removal log records that are committed on this
+    /// node.
     ///
     /// # Errors
-    /// Fails if this node does not store the bucket, or a note cannot be read.
+    /// Fails if this node does not store the bucket, or a record cannot be read.
     pub async fn removal_status(&self, bucket_id: u16) -> Result<RemovalStatus, ReadError> {
         Ok(self.with_loaded_removals(PartitionId::new(bucket_id)).await?.removals.state().status())
     }
 
-    /// The free disk space below which appends are refused now. It can exceed `min_free_bytes`, to give compaction room.
+    /// Returns the amount of free disk space below which appends are currently refused. This can exceed
+    /// `min_free_bytes`, to leave room for compaction.
     pub fn reserve_bytes(&self) -> u64 {
         self.store.reserve.bytes()
     }
@@ -91,7 +94,8 @@ impl Database {
         })
     }
 
-    /// Whether so little disk space is free that retention must not pause.
+    /// Returns whether the disk is close to refusing appends, in which case retention must trim events without its
+    /// usual pauses.
     pub fn is_near_reserve(&self) -> bool {
         self.store.reserve.is_near()
     }
@@ -114,7 +118,8 @@ impl Database {
         stats
     }
 
-    /// Describes events of a stream, including trimmed ones. The result is empty only at the end of the range.
+    /// Returns an `Outline` (position, size and removal state) of the stream's next events in `range`, including
+    /// trimmed events. The result is empty only if `range` has no more events.
     ///
     /// # Errors
     /// As [`Database::read_stream`].
@@ -192,7 +197,8 @@ impl Database {
         Ok(sequences.rev().filter(|sequence| *sequence < before).take(max).collect())
     }
 
-    /// Returns the note that advances the grace period of a bucket's trims, if one is due. The leader appends it.
+    /// If the elapsed grace period of a bucket's trims is due to be recorded in the log, returns the transaction that
+    /// records it. The bucket's leader must append that transaction.
     ///
     /// # Errors
     /// As [`Database::removal_status`].
@@ -210,8 +216,8 @@ impl Database {
         Ok(is_due.then(|| self.grace_note_of(&bucket, grace)))
     }
 
-    /// Returns a note that records the time elapsed in the grace period of a bucket's trims, even if no such note is
-    /// due yet.
+    /// Returns a transaction that records how much of the grace period of a bucket's trims has elapsed. Unlike
+    /// `due_grace_note`, this does not check whether the record is due.
     ///
     /// # Errors
     /// As [`Database::removal_status`].
@@ -227,11 +233,11 @@ impl Database {
     fn grace_note_of(&self, bucket: &Bucket, grace: Duration) -> Transaction {
         let state = bucket.removals.state();
         let elapsed = bucket.removals.elapsed(&state, self.store.io.clock().now());
-        // Cap the elapsed time. If this note is overdue, the bucket was not accepting writes, so nobody could undo a
-        // trim. That downtime must not use up the grace period.
+        // Cap the elapsed time. If this log record is overdue, the bucket was not accepting writes, so nobody could
+        // undo a trim. That downtime must not use up the grace period.
         let [elapsed_ms, grace_ms] = [elapsed.min(GRACE_SAVE_INTERVAL), grace]
             .map(|it| u64::try_from(it.as_millis()).unwrap_or(u64::MAX));
-        // The expected version keeps two leaders from counting the same time twice.
+        // Append with an expected version, so that an old and a new leader cannot both record the same elapsed time.
         let expected = state.status().expected();
         self.removal_note(
             bucket.id,
@@ -241,8 +247,8 @@ impl Database {
         )
     }
 
-    /// Waits until the content erased by the bucket's first `notes` removal notes is gone from all of its files on this
-    /// node. Returns `false` if that cannot be confirmed within the timeout `patience`.
+    /// Waits until the content erased by the first `notes` removal records in the bucket's log is gone from all of the
+    /// bucket's files on this node. Returns `false` if that cannot be confirmed within the timeout `patience`.
     pub async fn wait_until_redacted(
         &self,
         bucket_id: u16,
@@ -317,7 +323,8 @@ impl Database {
     }
 }
 
-/// Collects an `Outline` of each visited event. Each `EventRef::body` must be a whole frame body.
+/// A visitor that collects an `Outline` of each event. It reads the append time from `EventRef::body`, which must
+/// therefore be a whole frame body.
 struct Outlines {
     removed: Arc<Removed>,
     found: Vec<Outline>,

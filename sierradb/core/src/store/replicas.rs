@@ -69,7 +69,8 @@ impl Store {
             if files_of(&io, &dir).await?.is_empty() {
                 return Ok(notes.forget_end(bucket_id).await?);
             }
-            // A rename needs no disk space and is atomic, so startup finds either the replica or its removal marker.
+            // Rename the state file to mark the replica as removed. A rename is atomic and works on a full disk, so
+            // startup finds either the whole replica or the marker.
             match io.disk().rename(&dir.join(STATE_NAME), &dir.join(REMOVED_NAME)).await {
                 Err(error) if error.kind != DiskErrorKind::NotFound => return Err(error.into()),
                 Ok(()) | Err(_) => {}
@@ -195,8 +196,8 @@ async fn finish_set_aside(io: &Io, dir: &Path) -> Result<(), DiskError> {
     Ok(())
 }
 
-/// Durably deletes the files of a bucket, and the removal marker last. Subfolders stay, since they hold copies for the
-/// operator.
+/// Durably deletes the files of a bucket, ending with the file that marks the replica as removed. Keeps subfolders,
+/// since they contain data saved for the operator.
 async fn delete_files(io: &Io, dir: &Path) -> Result<(), DiskError> {
     let files = files_of(io, dir).await?.into_iter().filter(|entry| entry.kind == EntryKind::File);
     let (last, first): (Vec<_>, Vec<_>) = files.partition(|entry| entry.name == REMOVED_NAME);

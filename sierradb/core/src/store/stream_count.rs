@@ -10,7 +10,8 @@ use crate::base::note::NoteStream;
 use crate::bucket::running::Bucket;
 
 impl Store {
-    /// Adds up the streams that begin in each segment. A corrupt index is rebuilt, and then read once more.
+    /// Counts all streams by adding up how many begin in each segment. If an index file is corrupt, rebuilds it and
+    /// retries once.
     pub(crate) async fn stream_count(&self) -> Result<u64, ReadError> {
         let mut total = 0;
         for bucket in self.buckets().iter() {
@@ -25,10 +26,11 @@ impl Store {
         Ok(total)
     }
 
-    /// Counts the streams of a bucket, excluding the internal note streams.
+    /// Counts the streams of a bucket, excluding the streams of internal log records.
     async fn count_visible(&self, bucket: &Bucket) -> Result<u64, ReadError> {
         let mut hidden = self.note_streams(bucket).await?;
-        // The loop repeats only if a note stream is created meanwhile, which happens once per note stream.
+        // Count again if an internal stream was created during the count. The loop ends, because there is a fixed set
+        // of internal streams.
         loop {
             let all = count(bucket).await?;
             if std::mem::replace(&mut hidden, self.note_streams(bucket).await?) == hidden {
@@ -49,7 +51,7 @@ impl Store {
         Ok(streams)
     }
 
-    /// Counts the note streams of a bucket that are known without reading the disk.
+    /// Counts the bucket's internal streams that are known to exist without reading the disk.
     pub(super) fn known_note_streams(&self, bucket: &Bucket) -> u64 {
         let Some(hidden) = self.used_hidden_partition(bucket) else { return 0 };
         let len = |stream: NoteStream| bucket.segment_set.known_len(hidden.get(), &stream.id());

@@ -33,7 +33,7 @@ use crate::segment::reader::{FrameReader, ScanError};
 /// The number of bytes between progress reports.
 const PROGRESS_STEP: u64 = 16 << 20;
 
-/// A range of consecutive valid frames, which later passes read again.
+/// A range of consecutive valid frames. It is read again if the check needs several passes over the log.
 struct Run {
     number: u64,
     file: Arc<dyn File>,
@@ -41,7 +41,7 @@ struct Run {
     end_offset: u64,
 }
 
-/// How a segment ended.
+/// The result of checking the end of a segment.
 enum Step {
     /// The segment ended cleanly. The log continues from this position, or ends there.
     Next(LogEnd),
@@ -63,7 +63,7 @@ pub(super) struct BucketCheck<'a> {
     durable_index: u64,
     /// Whether the log is replicated on other nodes.
     is_replica: bool,
-    /// The offset up to which a checkpoint covers the current segment.
+    /// The offset up to which a checkpoint covers the segment being checked.
     checkpointed: u64,
     /// Whether the segment being read has a redacted event.
     is_redacted: bool,
@@ -131,7 +131,8 @@ impl<'a> BucketCheck<'a> {
             self.compare_end(&found);
         }
         if found.is_empty() && self.noted.is_none() && self.durable_index > BASE_INDEX {
-            // Only the state file shows that the log had entries.
+            // The state file shows that the log had entries, so its segments are missing even though `ends` has no
+            // record of them.
             self.findings.damage(FindingLocation::segment(first_number), Problem::MissingSegment);
             self.end(LogEnding::Damaged);
         }
@@ -216,7 +217,7 @@ impl<'a> BucketCheck<'a> {
         self.end(LogEnding::Damaged);
     }
 
-    /// Records how the log ends, unless an earlier problem has already determined that.
+    /// Sets the log ending in the report, unless it already records a torn or corrupt ending.
     fn end(&mut self, ending: LogEnding) {
         if self.report.ending == LogEnding::Clean {
             self.report.ending = ending;

@@ -35,7 +35,8 @@ pub(super) struct Continuity {
     budget: usize,
     pass: u64,
     passes: u64,
-    /// Whether every event so far has been read. Streams and ids are checked only while this is true.
+    /// Whether every event so far was read from the log, rather than only counted from an index file. Stream versions
+    /// and event ids are checked only while this is true.
     has_all_events: bool,
     last_append_ns: u64,
     partitions: BTreeMap<u16, PartitionReport>,
@@ -61,7 +62,7 @@ impl Continuity {
         }
     }
 
-    /// Returns the number of the current pass, starting at 0.
+    /// Returns the number of the current pass over the log, starting at 0.
     pub(super) fn pass(&self) -> u64 {
         self.pass
     }
@@ -201,7 +202,8 @@ impl Continuity {
         hash % self.passes == self.pass
     }
 
-    /// Halves the range of hashes that this pass and each later one covers.
+    /// Doubles the number of passes over the log to stay within the memory budget. Drops the ids and streams whose
+    /// hashes now belong to a later pass.
     fn split(&mut self) {
         self.passes *= 2;
         let (pass, passes) = (self.pass, self.passes);
@@ -211,7 +213,8 @@ impl Continuity {
         self.streams.retain(|hash, _| is_mine(low_half(*hash)));
     }
 
-    /// Ends a pass and reports duplicate ids. Returns whether another pass is needed.
+    /// Ends a pass over the log, and reports duplicate event ids and idempotency keys. Returns whether another pass is
+    /// needed.
     pub(super) fn end_pass(&mut self, findings: &mut Findings) -> bool {
         self.ids.sort_unstable();
         for pair in self.ids.windows(2) {

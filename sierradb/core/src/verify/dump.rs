@@ -85,7 +85,8 @@ pub enum DumpItem {
         /// The length of the file. All bytes from `offset` on are zero.
         file_len: u64,
     },
-    /// The file is compacted. All other items have the offsets and lengths from before the compaction.
+    /// The file is compacted. The offsets and lengths in all other dump items refer to the original, uncompressed
+    /// segment.
     Compacted {
         /// The length of the file on disk.
         stored_len: u64,

@@ -11,8 +11,8 @@ use crate::index::removed::file::REMOVALS_NAME;
 use crate::recovery::found_segments::FoundSegment;
 use crate::segment::around::Unreadable;
 
-/// Reports an interrupted redaction, a corrupt redaction journal or `removals` file, and a corrupt head or block table
-/// copy in a compacted segment. None of these loses events.
+/// Reports three problems, none of which loses events: an interrupted redaction, a corrupt redaction journal or
+/// `removals` file, and a corrupt copy of a compacted segment's header or block table.
 pub(super) async fn check(
     io: &Io,
     dir: &Path,

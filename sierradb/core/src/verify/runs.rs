@@ -34,7 +34,8 @@ pub(super) async fn check(
         let Some(span) = Span::parse(&entry.name) else { continue };
         let Some(sealed) = inputs(io, dir, found, span).await else { continue };
         match compare(io, dir, &sealed, span).await {
-            // A corrupt input file is reported separately.
+            // Do not report a corrupt per-segment index, which has its own check, or an outdated merged index, which
+            // startup removes.
             Ok(())
             | Err(MergeError::Input { .. } | MergeError::Output(IndexError::Mismatch { .. })) => {}
             Err(error) => {

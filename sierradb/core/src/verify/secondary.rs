@@ -33,7 +33,8 @@ pub(super) async fn check(
         let Some(span) = span_of(&entry.name) else { continue };
         let Some(sealed) = inputs(io, dir, found, span).await else { continue };
         match compare(io, dir, &sealed, span).await {
-            // A corrupt input file is reported separately.
+            // Do not report a corrupt per-segment input, which has its own check, or an outdated index, which the
+            // server replaces.
             Ok(())
             | Err(MergeError::Input { .. } | MergeError::Output(IndexError::Mismatch { .. })) => {}
             Err(error) => {

@@ -98,7 +98,7 @@ fn intact_directory_has_no_findings_and_correct_counts() {
 }
 
 #[test]
-fn bit_rot_in_a_sealed_segment_affects_only_one_frame() {
+fn flipped_bit_in_a_sealed_segment_is_reported_as_exactly_one_lost_frame() {
     run(2, |host| async move {
         let io = filled(&host).await;
         assert!(host.flip_bit(file_of(SegmentFile::Log, 2), 50_000, 3));

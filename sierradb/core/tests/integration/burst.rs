@@ -1,5 +1,5 @@
-//! Tests the work that is deferred until the logs are idle: preallocating as much space as a log already uses, and
-//! sealing.
+//! Tests two kinds of work that wait until the logs are idle: sealing large segments, and preallocating extra space for
+//! the next write burst.
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking, in its helpers too")]
 
 use std::path::Path;
@@ -97,15 +97,15 @@ fn append_stops_idle_preallocation_in_all_buckets() {
         }
         append(&db, 1, 20..21).await;
         io.sleep(Duration::from_millis(200)).await;
-        // Bucket 1 gets only the preallocation for a busy log. That chunk is larger than usual because its log has
-        // grown fast.
+        // Bucket 1 gets no extra idle preallocation, only the space that a busy log needs. That is more than usual
+        // here, because its log has grown fast.
         assert_eq!((log_file_mib(&io, 0).await, log_file_mib(&io, 1).await), (30, 32));
         db.close().await;
     });
 }
 
 #[test]
-fn large_segment_is_sealed_after_the_burst_that_filled_it() {
+fn sealing_a_large_segment_is_postponed_until_a_write_burst_ends() {
     run(4, |host| async move {
         let io = host.boot();
         let db = open(&io, 1).await;

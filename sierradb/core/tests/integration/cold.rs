@@ -26,8 +26,8 @@ fn options() -> DatabaseOptions {
     }
 }
 
-/// Runs `body` with no caching, on a disk that takes 2 ms per read. Ids 1 to 610 are in the partition of [`KEY`], and
-/// all segments but the last are sealed.
+/// Runs `body` on a database without a block cache, whose disk takes 2 ms per read. The partition of [`KEY`] contains
+/// events with ids 1 to 610, and all segments but the last are sealed.
 fn with_sealed_segments<F: Future<Output = ()> + Send + 'static>(
     body: impl FnOnce(SimHost, Io, Database) -> F + Send + 'static,
 ) {
@@ -82,7 +82,7 @@ fn hanging_read_blocks_only_its_partition_and_only_until_the_append_timeout() {
 }
 
 #[test]
-fn retry_is_recognized_by_looking_up_only_its_first_id() {
+fn retried_transaction_is_detected_by_looking_up_only_its_first_event_id() {
     with_sealed_segments(|_, _, db| async move {
         let misses = || db.stats().cache.misses;
         let before = misses();
@@ -102,7 +102,8 @@ fn concurrent_reads_of_the_newest_frame_fetch_it_from_disk_only_once() {
         db.append_events(events(KEY, 1_000..1_100, 1)).await.unwrap();
         db.close().await;
         let db = Database::open_with(host.boot(), Path::new("/data"), options()).await.unwrap();
-        // Fetching the frame takes two reads. A third would hang.
+        // Fetching the frame once takes two disk reads. Stall the third read, so that a second fetch would fail the
+        // test.
         let (target, fault) = (Target::Suffix(".seg".into()), OpFault::Stall(TIMEOUT));
         host.inject(Fault::On { op: DiskOp::Read, target, after: 2, fault });
         let begun = host.world_time();

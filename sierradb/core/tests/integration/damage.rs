@@ -1,6 +1,6 @@
 //! Injects one fault at a time into real files: a flipped bit anywhere, or an emptied, truncated or deleted auxiliary
 //! file. Afterwards every event must be returned byte for byte, or its read must report corruption. No event may be
-//! silently missing or changed, and no number may be reused.
+//! silently missing or changed, and no sequence or stream version may be reused.
 #![expect(
     clippy::disallowed_methods,
     clippy::unwrap_used,
@@ -20,8 +20,8 @@ use sierradb_io::Prng;
 use sierradb_io::sim::search_size;
 use uuid::Uuid;
 
-/// The number of bit-flip rounds in a long test run. `SIDE_FILES` is the number of rounds that damage an auxiliary
-/// file.
+/// The number of test iterations that flip a bit, in the long version of the test. `SIDE_FILES` is the number of
+/// iterations that empty, truncate or delete an auxiliary file.
 const FLIPS: u64 = 150;
 const SIDE_FILES: u64 = 60;
 
@@ -50,7 +50,7 @@ struct Known {
     appends: Vec<(Transaction, AppendResult)>,
 }
 
-/// Five keys that cover all four partitions. Two streams share each key.
+/// Five names whose default partition keys cover all four partitions. Two test streams share each key.
 const KEYS: [&str; 5] = ["stream-0", "stream-1", "stream-2", "stream-6", "stream-4"];
 
 fn key_of(stream: u64) -> Uuid {
@@ -251,7 +251,7 @@ fn lose(dir: &Path, prng: &mut Prng) -> String {
     }
 }
 
-/// The counts of outcomes over all rounds.
+/// Counts how often each outcome occurred across all injected faults.
 #[derive(Debug, Default)]
 struct Tally {
     rounds: u64,

@@ -135,7 +135,7 @@ fn retried_append_is_deduplicated_after_the_database_is_reopened() {
 }
 
 #[test]
-fn load_stream_continues_after_the_size_limit_of_one_read() {
+fn load_stream_returns_a_whole_stream_that_exceeds_the_size_limit_of_one_read() {
     let dir = tempfile::tempdir().unwrap();
     let db = Database::open(dir.path()).unwrap();
     let payload = vec![7; sierradb::limits::DEFAULT_REPLY_MAX_BYTES / 2];
@@ -238,7 +238,7 @@ fn check(db: &Database, streams: &[&str], count: u64) {
 }
 
 #[test]
-fn follower_receives_stored_events_and_then_live_ones() {
+fn subscription_receives_existing_events_and_then_newly_appended_events() {
     let dir = tempfile::tempdir().unwrap();
     let db = small().open(dir.path()).unwrap();
     for _ in 0..300 {
@@ -289,7 +289,7 @@ fn retry_with_the_same_ids_returns_the_original_result() {
 }
 
 #[test]
-fn in_flight_append_deduplicates_its_retry_and_rejects_a_conflict() {
+fn duplicate_and_version_checks_take_an_in_flight_append_into_account() {
     let dir = tempfile::tempdir().unwrap();
     let db = small().open(dir.path()).unwrap();
     let transaction = one("orders", ExpectedVersion::Empty, b"paid");
@@ -320,7 +320,7 @@ fn reopening_with_a_different_partition_count_fails_and_names_the_setting() {
     let dir = tempfile::tempdir().unwrap();
     drop(small().open(dir.path()).unwrap());
     let other = DatabaseOptions { partition_count: 64, ..small() };
-    // The first database's tasks may hold the lock for a moment longer than its handle lives.
+    // Retry while the directory is locked: the dropped database's tasks may take a moment to release the lock.
     let error = loop {
         match other.clone().open(dir.path()) {
             Err(sierradb::OpenError::Locked { .. }) => {}

@@ -1,5 +1,5 @@
-//! Tests that the files recording a lost frame as durable survive restarts, so that the loss is never mistaken for a
-//! torn write.
+//! Tests that restarts preserve the records of how far a log was synced, so that a lost durable frame is never mistaken
+//! for a torn write.
 #![expect(
     clippy::unwrap_used,
     clippy::indexing_slicing,
@@ -79,7 +79,7 @@ fn corrupt_last_frame_is_still_reported_after_clean_restarts() {
     run(1, |host| async move {
         lose_the_last_frame(&host).await;
         let before = segments(&host);
-        // Each startup relies on the files that the previous run left behind.
+        // Restart several times, to check that a clean shutdown preserves the record that the lost frame was durable.
         for _ in 0..3 {
             let (_, db) = open(&host).await;
             assert_damaged(&db).await;
@@ -91,7 +91,7 @@ fn corrupt_last_frame_is_still_reported_after_clean_restarts() {
 }
 
 #[test]
-fn torn_append_under_a_raised_size_limit_is_not_corruption() {
+fn torn_large_append_is_not_reported_as_corruption_after_the_size_limit_is_lowered() {
     run(10, |host| async move {
         let open = async |max_transaction_bytes| {
             let max_transaction_bytes = Some(max_transaction_bytes);
@@ -163,7 +163,7 @@ fn bucket_whose_segment_files_are_deleted_is_reported_as_corrupt() {
 }
 
 #[test]
-fn zeroed_segment_header_is_corruption_if_a_sync_marker_covers_it() {
+fn zeroed_segment_header_is_reported_as_corruption_if_it_was_recorded_as_synced() {
     run(4, |host| async move {
         let (io, db) = open(&host).await;
         assert_eq!(append(&db, 0).await, Ok(0));

@@ -171,7 +171,8 @@ fn tail_export_of_a_running_database_plus_its_sealed_segments_has_all_events() {
     });
 }
 
-/// Copies a file that a tail export omits from the original directory.
+/// Copies the file `name` from the original directory into the export. This supplies the sealed files that
+/// `ExportDepth::Tail` omits.
 async fn copy_file(io: &Io, name: &str) {
     let from = io.disk().open(&Path::new(DIR).join(name), OpenOptions::READ).await.unwrap();
     let to = Path::new(COPY).join(name);
@@ -227,7 +228,7 @@ async fn share_users(io: &Io, database: &Database) {
     }
 }
 
-/// Creates and closes a database that has user account notes in its first and last segments.
+/// Creates and closes a database whose first and last segments contain user account records with password hashes.
 async fn with_shared_users(io: &Io) {
     let database = Database::open_with(io.clone(), Path::new(DIR), options()).await.unwrap();
     share_users(io, &database).await;
@@ -283,7 +284,8 @@ fn export_that_keeps_payloads_still_redacts_password_hashes() {
 
 #[test]
 fn export_redacts_password_hashes_in_corrupt_frames_even_without_a_current_manifest() {
-    // A bit is flipped in the segment header, and in the header, the key and the payload of the note.
+    // Each case flips a bit in a different place: the segment header, or the frame header, partition key or payload of
+    // the user account record.
     for (flipped, manifest) in [(20, "own"), (4_120, "older"), (4_165, "lost"), (4_500, "own")] {
         sim::run(6, async |host| {
             let io = host.boot();
@@ -311,7 +313,7 @@ fn export_redacts_password_hashes_in_corrupt_frames_even_without_a_current_manif
 }
 
 #[test]
-fn export_omits_user_records_that_are_first_written_while_it_runs() {
+fn export_stops_reading_a_segment_if_user_accounts_are_first_stored_mid_export() {
     sim::run(7, async |host| {
         let io = host.boot();
         let database = Database::open_with(io.clone(), Path::new(DIR), options()).await.unwrap();

@@ -126,7 +126,7 @@ async fn is_refused_until_it_is_whole(host: &SimHost, left_out: Vec<(PathBuf, Ve
 fn startup_fails_if_the_newest_segment_of_a_bucket_is_missing() {
     run(1, |host| async move {
         filled(&host).await;
-        // Remove the state file too, because it would reveal the loss by itself.
+        // Remove the state file too, so that only the `ends` file can reveal that the segment is missing.
         let left_out = leave_out(&host, |name| name.starts_with("0000000002") || name == "state");
         assert_eq!(missing_segments(&host).await, [2]);
         is_refused_until_it_is_whole(&host, left_out).await;
@@ -293,7 +293,7 @@ fn damaged(db: &Database) -> Vec<(u64, u64)> {
 }
 
 #[test]
-fn corrupt_range_is_remembered_until_it_is_readable_again() {
+fn corrupt_range_is_reported_across_restarts_until_it_is_readable_again() {
     run(9, |host| async move {
         filled(&host).await;
         let segment = bucket(1).join("0000000001.seg");

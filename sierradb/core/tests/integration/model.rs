@@ -394,7 +394,8 @@ fn index_filters_let_most_appends_avoid_a_disk_read() {
             append(more).await;
         }
         let cold = host.mark_hits("append.cold_read") - before;
-        // There are about six id filters and six stream filters. Each is loaded once, and has 1 false positive in 256.
+        // Expect a few disk reads: each of the roughly twelve index filters is loaded once, and has a false positive
+        // rate of 1 in 256.
         assert!((1..40).contains(&cold), "{cold} of 200 appends waited");
         db.close().await;
     });

@@ -1,5 +1,5 @@
-//! Tests that internal notes are stored like events but hidden from clients, and that their feature flags stop older
-//! releases from opening the database.
+//! Tests that notes (internal log records) are stored like events but hidden from clients, and that their feature flags
+//! stop older releases from opening the database.
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking, in its helpers too")]
 
 use std::path::Path;
@@ -22,7 +22,7 @@ const DIR: &str = "/data";
 const MANIFEST: &str = "/data/manifest";
 const MIRROR: &str = "/mirror";
 const PARTITIONS: u16 = 4;
-/// The hidden partition of bucket 0.
+/// The hidden partition that stores the internal log records of bucket 0.
 const HIDDEN: PartitionId = PartitionId::new(PARTITIONS);
 
 fn options() -> DatabaseOptions {
@@ -39,14 +39,14 @@ async fn open(io: &Io, dir: &str) -> Result<Database, OpenError> {
     Database::open_with(io.clone(), Path::new(dir), options()).await
 }
 
-/// Appends to one stream in bucket 0. Six events fill a segment.
+/// Appends one event per id to a stream in bucket 0. The events are sized so that six fill a segment.
 async fn append(db: &Database, ids: std::ops::Range<u64>) {
     for id in ids {
         db.append_events(one_event(Uuid::nil(), id, 10_000)).await.unwrap();
     }
 }
 
-/// Enables the feature `order` as a cluster does, and returns the note that records it.
+/// Enables the feature `order` as a cluster does, and returns the internal log record that marks it as enabled.
 async fn enable_order(io: &Io, db: &Database) -> EventRecord {
     db.require_features(Feature::Order.into()).await.unwrap();
     db.append_events(note::enabled(io, Feature::Order, ExpectedVersion::Empty)).await.unwrap();
@@ -58,7 +58,8 @@ async fn notes(db: &Database) -> Vec<EventRecord> {
     db.read_stream(HIDDEN, &stream, ReadRange::from(0, 10)).await.unwrap().events
 }
 
-/// Checks that `db` stores `note` and requires its features, and that clients see only one stream with `events` events.
+/// Checks that `db` stores the internal record `note` and requires the features `notes` and `order`, while clients see
+/// only one stream with `events` events.
 async fn assert_hidden(db: &Database, note: &EventRecord, events: u64) {
     assert_eq!(notes(db).await, std::slice::from_ref(note));
     assert_eq!(db.features().to_string(), "notes order");
@@ -87,7 +88,7 @@ fn requires_order(host: &SimHost, path: &str) -> bool {
 }
 
 #[test]
-fn internal_note_survives_power_loss_and_sealing_and_is_hidden_from_clients() {
+fn internal_log_record_survives_power_loss_and_sealing_and_is_hidden_from_clients() {
     run(1, |host| async move {
         let io = host.boot();
         let db = open(&io, DIR).await.unwrap();
@@ -120,7 +121,7 @@ fn internal_note_survives_power_loss_and_sealing_and_is_hidden_from_clients() {
 }
 
 #[test]
-fn backup_and_restore_preserve_internal_notes_and_required_features() {
+fn backup_and_restore_preserve_internal_log_records_and_required_features() {
     run(2, |host| async move {
         let (io, mirror) = (host.boot(), Path::new(MIRROR));
         let db = open(&io, DIR).await.unwrap();
@@ -201,7 +202,7 @@ fn startup_fails_if_the_manifest_or_the_log_requires_an_unknown_feature() {
 }
 
 #[test]
-fn internal_note_is_rejected_until_the_notes_feature_is_enabled() {
+fn internal_log_records_are_rejected_until_their_feature_flag_is_enabled() {
     run(5, |host| async move {
         let io = host.boot();
         let db = open(&io, DIR).await.unwrap();
@@ -215,7 +216,7 @@ fn internal_note_is_rejected_until_the_notes_feature_is_enabled() {
 }
 
 #[test]
-fn notes_are_unavailable_if_no_partition_ids_are_left_for_hidden_partitions() {
+fn internal_log_records_are_rejected_if_no_partition_ids_are_left_to_store_them() {
     for (partition_count, hidden) in [(65_532, Some(65_532)), (65_534, None)] {
         run(6, |host| async move {
             let (io, options) = (host.boot(), DatabaseOptions { partition_count, ..options() });

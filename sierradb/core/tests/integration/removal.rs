@@ -45,7 +45,7 @@ fn long_write_outage_does_not_use_up_the_trim_grace_period() {
 }
 
 #[test]
-fn undoable_trim_delays_compaction_by_three_minutes_and_can_still_be_undone() {
+fn compaction_waits_three_minutes_for_a_recent_trim_and_keeps_its_events_restorable() {
     simulated(1, async |mut world| {
         world.fill(60).await;
         world.remove(Removal::Trim, |it| it.partition_sequence < 20).await;
@@ -103,7 +103,8 @@ fn reads_match_a_model_after_random_erasures_trims_and_restarts() {
     }
 }
 
-/// Crashes at each disk operation of the background work that `begin` causes.
+/// Runs `begin` to trigger background work, crashes during that work, and checks the restarted database. Repeats this
+/// with a crash at every `stride`-th disk operation.
 fn crash_at_each_step(stride: usize, begin: impl AsyncFn(&mut World)) {
     for operation in (1..).step_by(stride) {
         let mut has_crashed = false;
@@ -270,7 +271,7 @@ fn erased_content_is_hidden_from_reads_while_a_full_disk_blocks_redaction() {
 }
 
 #[test]
-fn reads_fail_if_a_trim_note_is_corrupt_and_the_removals_file_is_missing() {
+fn reads_fail_if_a_trim_log_record_is_corrupt_and_the_saved_trim_state_is_missing() {
     simulated(1, async |mut world| {
         world.fill(3).await;
         world.remove(Removal::Trim, |_| true).await;
@@ -318,7 +319,7 @@ fn adjacent_blocks_of_a_compacted_segment_are_fetched_in_one_disk_read() {
         world.idle().await;
         assert!(world.host.current_image(file("0000000001.seg")).unwrap().starts_with(b"SIERRCMP"));
         // Wait half a second, so that the background tasks, which use the disk on each whole second, do not affect the
-        // count.
+        // count of disk operations below.
         world.io.sleep(std::time::Duration::from_millis(500)).await;
         let before = world.host.completions();
         let start = LogPlace { bucket_id: 0, segment: 1, offset: 4096, index: 2 };

@@ -191,7 +191,8 @@ fn sealing_and_appends_continue_despite_bit_rot_in_a_full_segment() {
         assert!(stats.buckets[0].damaged.iter().any(|it| it.offset == places[7]));
         check_around_damage(&db, &[0, 7, 8, 20], 400).await;
         db.close().await;
-        // The index file was built from the in-memory index. Startup relies on it, and serves all intact events.
+        // Reopen, to check that the index file that sealing built from memory lets the database serve all intact
+        // events.
         let (_, db) = open(&host).await;
         check_around_damage(&db, &[0, 7, 8, 20], 400).await;
         append(&db, 400..450).await;

@@ -22,7 +22,7 @@ const KEY: Uuid = Uuid::from_u128(1);
 const PARTITION: PartitionId = PartitionId::new(0);
 const RUN: &str = "/data/buckets/00000/0000000001-0000000016.idx";
 const STREAMS: u64 = 10;
-/// The number of events that seals 17 segments, at four events per segment.
+/// The number of events to append so that 17 segments are sealed, at four events per segment.
 const EVENTS: u64 = 70;
 
 async fn open(host: &SimHost) -> (Io, Database) {
@@ -145,7 +145,7 @@ fn reads_are_correct_with_the_filter_and_stream_head_caches_disabled() {
 }
 
 #[test]
-fn key_mismatch_reports_the_expected_key_with_a_cached_stream_head() {
+fn wrong_partition_key_error_names_the_expected_key_when_the_stream_version_is_cached() {
     run(3, |host| async move {
         let (io, db) = open(&host).await;
         append(&io, &db, 0..EVENTS).await;

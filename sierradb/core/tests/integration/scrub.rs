@@ -1,4 +1,5 @@
-//! Tests that the scrub finds corruption in unread data, keeps its pace, and resumes after restarts.
+//! Tests that the scrub (background integrity scan) finds corruption in data that clients do not read, obeys its rate
+//! limit, and resumes after restarts.
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking, in its helpers too")]
 
 use std::path::Path;

@@ -316,7 +316,7 @@ fn all_conditions_of_a_write_are_checked_in_one_pass() {
 }
 
 #[test]
-fn condition_check_that_times_out_reports_slow_conditions() {
+fn append_fails_with_a_slow_conditions_error_if_its_condition_check_times_out() {
     run(9, |host| async move {
         let mut store = Store::open(&host, 1).await;
         store.fill(60, 3_000).await;

@@ -95,8 +95,8 @@ fn sealing_is_not_retried_after_a_failed_truncation() {
             number += 1;
             assert!(number < 1_000, "the fault never strikes");
         }
-        // The fault occurs only once, so a retry would succeed. But the file's state is unknown after a failed
-        // truncation.
+        // The fault occurs only once, so a retried seal would succeed. It must not be retried, because the file's state
+        // is unknown after a failed truncation.
         io.sleep(Duration::from_secs(60)).await;
         let tried = host.mark_hits("segment.seal_sync_failed");
         assert_eq!((tried, host.mark_hits("segment.sealed")), (1, 0));
@@ -116,7 +116,7 @@ fn failed_preallocation_sync_makes_the_bucket_read_only() {
 }
 
 #[test]
-fn close_is_prompt_after_a_seal_fails_while_the_writer_waits_for_it() {
+fn shutdown_does_not_hang_if_sealing_fails_while_the_writer_is_waiting_for_the_seal() {
     run(3, |host| async move {
         // Sealing first fails for lack of file handles, which stalls the log, and then fails permanently.
         let index = Target::Suffix(".idx.tmp".to_owned());

@@ -1,4 +1,4 @@
-//! A power cut while the log moves on to its next segment file.
+//! Tests recovery from a power failure while the log rolls over to its next segment file.
 #![expect(
     clippy::unwrap_used,
     clippy::indexing_slicing,

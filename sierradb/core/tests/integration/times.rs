@@ -83,7 +83,8 @@ fn append_times_rise_across_buckets_and_restarts_while_the_clock_goes_back() {
         let mut times = Vec::new();
         for round in 0..3 {
             let (_, db) = open(&host, 2).await;
-            // Each round begins in the bucket that does not have the newest event.
+            // After each restart, append first to the bucket that does not have the newest event, so that its own log
+            // is not enough to keep times increasing.
             for id in 4 * round..4 * round + 4 {
                 let keys = (0..128).map(|bit| Uuid::from_u128(1 << bit));
                 let mut keys = keys.map(|key| (key, db.partition_of_key(key)));

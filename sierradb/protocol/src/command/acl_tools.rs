@@ -80,7 +80,7 @@ pub struct AclGenPass {
 }
 
 impl AclDryRun {
-    /// Asks whether `user` may send `request`.
+    /// Creates a request that checks whether `user` has permission to run `request`.
     pub fn new(user: impl Into<Bytes>, request: &AnyCommand) -> Self {
         Self { user: user.into(), request: request.to_args() }
     }
@@ -104,7 +104,7 @@ impl std::fmt::Debug for AclDryRun {
 }
 
 impl AclGenPass {
-    /// Asks for a password of `bits` random bits.
+    /// Creates a request that generates a password of `bits` random bits.
     pub fn new(bits: u16) -> Self {
         Self { bits }
     }

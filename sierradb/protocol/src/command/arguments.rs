@@ -90,7 +90,8 @@ pub(super) struct ReadLimits {
 }
 
 impl ReadLimits {
-    /// Parses the value of the upper-case `option`. Returns false unless it is `COUNT`, `BYTES` or `BLOCK`.
+    /// If the upper-case `option` is `COUNT`, `BYTES` or `BLOCK`, parses and stores its value and returns `true`.
+    /// Returns `false` for any other option.
     pub(super) fn take(&mut self, option: &[u8], args: &mut Args<'_>) -> Result<bool, ParseError> {
         let (slot, option, what) = match option {
             b"COUNT" => (&mut self.count, "COUNT", "count"),

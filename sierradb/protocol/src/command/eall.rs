@@ -87,7 +87,7 @@ impl EAllFiltered {
 }
 
 impl EAllOrdered {
-    /// Returns the ordered form of `all`.
+    /// Creates the `EALL … ORDERED` request with the same cursor and count as `all`.
     pub fn new(all: EAll) -> Self {
         Self { all }
     }

@@ -153,25 +153,25 @@ pub enum ECluster {
     Transfer {
         /// The zero-based bucket id.
         bucket: u16,
-        /// The zero-based id of the new leader.
+        /// The zero-based id of the node that should become the bucket's leader.
         node: u16,
     },
     /// Lists the subcommands.
     Help,
     /// Returns the progress of this node's scrub (checksum scan), and any corruption that it found.
     Scrub,
-    /// Starts a scrub pass immediately.
+    /// Starts a scrub (checksum scan) of this node's data immediately.
     ScrubNow,
     /// Asks to add a node with a new data directory to the cluster.
     Join {
-        /// The id of the data directory.
+        /// The id of the joining node's data directory.
         incarnation: Uuid,
-        /// The zero-based id of the node to replace, which takes effect on `REPLACE`. With `None`, a new id is
-        /// assigned.
+        /// The zero-based id of an existing node that the joining node should replace, once an operator runs `ECLUSTER
+        /// REPLACE`. With `None`, the joining node gets a new id.
         node: Option<u16>,
     },
-    /// Gives this node id to the new data directory that requested it with `ECLUSTER JOIN`, replacing the node's old
-    /// directory.
+    /// Lets a new data directory replace the old one of the node with the given id. The new directory must already have
+    /// requested that id with `ECLUSTER JOIN`.
     Replace(u16),
     /// Moves all replicas away from the given node.
     Drain(u16),

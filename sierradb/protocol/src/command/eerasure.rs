@@ -64,7 +64,7 @@ pub enum EErasure {
 /// next page.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct ErasureCursor {
-    /// The partition for `FIND`, or the bucket for `LIST`.
+    /// The partition id for `EERASURE FIND`, or the bucket id for `EERASURE LIST`.
     pub source: u16,
     /// The position within the partition or bucket given by `source`.
     pub position: u64,

@@ -32,9 +32,9 @@ use crate::stream_id::StreamId;
 pub enum EGroup {
     /// Lists the subcommands.
     Help,
-    /// Creates a group, unless it exists with the same arguments.
+    /// Creates a consumer group. Does nothing if the group already exists with the same arguments.
     Create(GroupCreate),
-    /// Deletes a group with its positions and parked streams.
+    /// Deletes a consumer group, including its progress and its list of parked (suspended) streams.
     Delete(GroupName),
     /// Lists the groups.
     List,
@@ -73,9 +73,9 @@ pub enum EGroup {
         /// Why the event failed, shown to operators.
         reason: Bytes,
     },
-    /// Lists the parked streams.
+    /// Lists the group's parked streams, whose delivery is suspended because an event could not be processed.
     Parked(GroupName),
-    /// Resumes delivery for parked streams.
+    /// Resumes delivery of streams that were parked (suspended) after a processing failure.
     Retry {
         /// The name of the consumer group.
         group: GroupName,
@@ -105,8 +105,8 @@ pub struct GroupCreate {
     pub from: FollowFrom<PartitionSelector>,
     /// How long a consumer has to process a batch before it is redelivered, in milliseconds.
     pub lease_ms: u64,
-    /// The number of failed delivery attempts after which the server parks a stream. With `None`, attempts are
-    /// unlimited.
+    /// The number of failed delivery attempts after which the server parks (suspends) a stream. With `None`, attempts
+    /// are unlimited.
     pub tries: Option<NonZeroU32>,
     /// Selects the events to deliver.
     pub filter: Filter,
@@ -135,7 +135,7 @@ pub struct RetryStream {
     pub partition: PartitionId,
     /// The id of the parked stream.
     pub stream_id: StreamId,
-    /// The version to resume from. Earlier parked events are skipped.
+    /// The stream version at which delivery resumes. Undelivered events before this version are skipped.
     pub from_version: Option<u64>,
 }
 

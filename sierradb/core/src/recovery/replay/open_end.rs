@@ -1,4 +1,5 @@
-//! Replay in a cluster, where the uncommitted end of the log may be replaced and lost entries come from other nodes.
+//! The replay steps that are specific to a cluster, where a leader may replace the uncommitted end of the log and lost
+//! entries are fetched from other nodes.
 
 use std::sync::Arc;
 
@@ -52,8 +53,8 @@ impl Replay<'_> {
         Ok(())
     }
 
-    /// Drops trailing segments without a committed entry from the index, since only the writer uses them. Then marks
-    /// the committed bytes as stable: readers must not cache entries that may be replaced.
+    /// Removes trailing segments without a committed entry from `live`, since only the log writer uses them. Then
+    /// allows caching of each segment's committed bytes only, because a leader may still replace uncommitted entries.
     pub(in crate::recovery) fn settle(&mut self) {
         if self.tail.is_some() {
             while self.live.len() > 1 && self.live.last().is_some_and(|last| last.end.is_none()) {

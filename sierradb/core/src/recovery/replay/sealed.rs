@@ -142,8 +142,8 @@ impl Replay<'_> {
         true
     }
 
-    /// Opens an existing index file. A disk error is retried once, because a rebuilt index would be incomplete if the
-    /// segment is corrupt.
+    /// Opens an existing index file, retrying once after a disk error. The existing file is preferred to a rebuilt one,
+    /// which would be incomplete if the segment is corrupt.
     async fn open_old_index(
         &self,
         candidate: &FoundSegment,

@@ -26,7 +26,7 @@ fn at(offset: u64) -> usize {
 }
 
 #[test]
-fn checkpoint_end_is_confirmed_by_its_last_frame_or_the_next() {
+fn checkpoint_is_accepted_only_if_the_frame_before_or_after_its_end_is_intact() {
     let (proven, frames) = log_end_after(|_, _| {});
     let second = &frames[1];
     let expected = LogEnd {
@@ -46,7 +46,7 @@ fn checkpoint_end_is_confirmed_by_its_last_frame_or_the_next() {
 }
 
 #[test]
-fn frame_from_another_log_does_not_confirm_a_checkpoint() {
+fn checkpoint_is_rejected_if_the_only_intact_frame_at_its_end_is_from_another_log() {
     let (end, _) = log_end_after(|bytes, frames| {
         bytes[at(frames[1].offset) + 65] ^= 1;
         // A valid frame at the right offset, but from a log that has diverged.
@@ -59,7 +59,7 @@ fn frame_from_another_log_does_not_confirm_a_checkpoint() {
     assert_eq!(end, None);
 }
 
-/// A transaction of one event, appended at this time.
+/// Returns the log entry of a single-event transaction with the given sequence and append time.
 fn event(sequence: u64, append_time_ns: u64) -> LogEntry {
     let event = NewEventRef {
         event_id: Uuid::from_u128(sequence.into()),

@@ -24,9 +24,9 @@ use crate::segment::file::{ActiveSegment, FIRST_FRAME_OFFSET};
 /// The trailing frames of a segment that are not known to have been synced.
 pub(super) struct Unproven {
     file: Arc<dyn File>,
-    /// The file offset of the first piece.
+    /// The file offset at which the bytes in `pieces` begin.
     start: u64,
-    /// The contiguous bytes from `start`, each piece with its log index.
+    /// The log index and bytes of each buffered frame or segment header, contiguous from `start`.
     pieces: VecDeque<(u64, Bytes)>,
     len: u64,
     /// Whether some frames were already rewritten to stay within the memory limit. They still need a sync.
@@ -34,8 +34,8 @@ pub(super) struct Unproven {
 }
 
 impl Unproven {
-    /// Starts tracking at `position`. At the start of a segment this includes the header, which is written with the
-    /// first frame.
+    /// Starts tracking possibly unsynced frames at `position`. If that is the start of a segment, also tracks the
+    /// segment header, because it is written together with the first frame.
     pub(super) fn new(file: Arc<dyn File>, position: &ActiveSegment) -> Self {
         let start = position.end().end_offset;
         let mut found = Self { file, start, pieces: VecDeque::new(), len: 0, is_begun: false };

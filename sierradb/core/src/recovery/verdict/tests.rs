@@ -74,7 +74,7 @@ fn invalid_frame_is_corruption_if_a_later_frame_shows_it_was_committed() {
 }
 
 #[test]
-fn more_than_one_batch_of_later_data_rules_out_a_torn_write() {
+fn invalid_frame_is_corruption_if_more_than_one_write_batch_follows_it() {
     let mut long = scene(TORN[1]);
     long.tail_scan.nonzero_end = 5000 + MAX_BATCH_BYTES + 4096;
     assert_eq!(judge(&long), Verdict::Torn);
@@ -103,7 +103,7 @@ fn segment_end_is_clean_only_if_the_next_segment_follows_without_a_gap() {
 }
 
 #[test]
-fn before_an_unreadable_segment_zeros_are_a_clean_end_and_partial_frames_are_corrupt() {
+fn segment_before_an_unreadable_segment_may_end_in_zeros_but_not_in_a_partial_frame() {
     let later = Later::Unreadable;
     assert_eq!(judge(&Scene { later, ..scene(Nature::Zeros) }), Verdict::CleanEnd);
     assert_eq!(judge(&Scene { later, ..durable(Nature::Zeros) }), Verdict::CleanEnd);

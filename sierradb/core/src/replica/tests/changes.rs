@@ -66,7 +66,7 @@ async fn with_events(io: &Io) -> Database {
 }
 
 #[test]
-fn adding_a_replica_on_a_full_disk_leaves_no_replica_behind() {
+fn adding_a_replica_on_a_full_disk_fails_without_creating_a_partial_replica() {
     simulated(async |host| {
         let database = with_events(&host.boot()).await;
         database.remove_replica(0).await.unwrap();

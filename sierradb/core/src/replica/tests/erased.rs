@@ -66,7 +66,7 @@ fn repair_from_an_unredacted_copy_does_not_restore_erased_content() {
 }
 
 #[test]
-fn redacted_events_copied_without_their_tombstone_are_erased_and_compacted() {
+fn replica_treats_redacted_events_as_erased_before_it_receives_the_erase_record() {
     simulated(async |host| {
         let io = host.boot();
         let leader = open(&io, 1).await;

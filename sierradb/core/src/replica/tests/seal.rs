@@ -1,4 +1,4 @@
-//! Sealing a segment in which an entry cannot be read.
+//! Tests for sealing a segment that contains an unreadable entry.
 
 use sierradb_io::DiskOp;
 use sierradb_io::sim::{Fault, OpFault, SimHost, Target};
@@ -57,7 +57,8 @@ fn sealed_after(expected: &[u64], damage: fn(&SimHost, String, u64)) {
         store(&log, Order { ticket: 1, entries: before.clone(), ..Order::default() }).await;
         log.commit(3);
         log.follow();
-        // This entry begins a term, so the in-memory index is not enough to build an index file without it.
+        // This entry will be corrupted. Because it begins a term, sealing cannot build the index file from memory and
+        // needs the entry to be repaired.
         let lost = ReplicaEntry::no_op(4, 3);
         store(&log, Order { ticket: 2, entries: vec![lost.clone()], ..Order::default() }).await;
         log.commit(4);

@@ -35,7 +35,7 @@ fn page_by_page_read_stops_at_the_end_of_the_file() {
 }
 
 #[test]
-fn unreadable_pages_are_an_error_until_some_read_succeeds() {
+fn unreadable_pages_are_skipped_only_after_another_read_of_the_file_has_succeeded() {
     let (file, mut around) = (file(1..16), Around::default());
     read(&mut around, &file, 4_096, 60_000).unwrap_err();
     read(&mut around, &file, 0, 10).unwrap();

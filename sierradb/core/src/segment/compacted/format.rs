@@ -87,7 +87,7 @@ impl Head {
         last.end + HEAD_LEN as u64
     }
 
-    /// Returns the file range and the encoded bytes of both copies of the block table and both copies of the head.
+    /// Returns the file range and the encoded bytes of both copies of the block table and both copies of this header.
     pub(super) fn copies(&self, blocks: &[Block]) -> [(Range<u64>, Bytes); 4] {
         let ([first, second], table, head) = (self.tables(), encode_table(blocks), self.encode());
         let last = second.end..self.file_len();
@@ -140,7 +140,8 @@ impl Block {
         self.decode_with(&mut Decompressor::default(), stored)
     }
 
-    /// Like `decode`, but reuses a decompressor. In a virtual machine, creating one takes longer than using it.
+    /// Like `decode`, but reuses a zstd decompressor. On virtual machines, creating a decompressor takes longer than
+    /// decompressing a block.
     pub(super) fn decode_with(
         &self,
         zstd: &mut Decompressor<'_>,

@@ -1,12 +1,14 @@
-//! Compacted segments: sealed segments whose frames are compressed, so that filler takes almost no space.
+//! Compacted segments: sealed segments whose frames are compressed, so that the filler bytes that replace removed event
+//! content take almost no space.
 //!
-//! A compacted file keeps the name of its segment. `reader` presents it with the original offsets and frames, so indexes,
-//! replication and backups need not know about it. `format` defines the bytes, and `writer` produces the files.
-//! `offline` decides which files a backup, a restore or a repair compacts.
+//! A compacted file keeps the name of its segment. `reader` exposes the original offsets and frames, so indexes,
+//! replication and backups need not know about compaction. `format` defines the file layout, and `writer` produces the
+//! files. `offline` decides which files a backup, a restore or a repair compacts.
 //!
 //! # Invariants
-//! - A compacted file never changes. A redaction writes a new one, and a repair first expands it to a plain segment.
-//! - A new file is synced before it replaces the old one, so a crash leaves one of the two.
+//! - A compacted file never changes. A redaction writes a new file, and a repair first decompresses it to a plain
+//!   segment.
+//! - A new file is synced before it replaces the old one, so after a crash either the old or the new file is complete.
 
 pub(crate) mod format;
 mod offline;

@@ -14,8 +14,8 @@ use crate::segment::frame::Frame;
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Waste {
     filler_bytes: u64,
-    /// Whether the segment has a permanently trimmed event. The header of such an event compresses well, even if its
-    /// content was small.
+    /// Whether the segment has a permanently trimmed event. Compaction may then pay off even if little content was
+    /// removed, because the headers of such events compress well.
     pub(crate) has_trimmed: bool,
 }
 
@@ -53,8 +53,8 @@ pub(crate) async fn compact_file(
         let mut compactor = Compactor::begin(io, dir, number, file).await?;
         while !compactor.step(flags_of).await? {}
         let replacement = compactor.finish();
-        // Require savings of only half of `COMPACTION_SHARE_PERCENT`, because a server applies that threshold to an
-        // estimate.
+        // Accept savings of only half of `COMPACTION_SHARE_PERCENT`. A server compares that threshold with an estimate,
+        // so it may have compacted the original segment for smaller actual savings.
         if 200 * len.saturating_sub(replacement.stored_len()) >= COMPACTION_SHARE_PERCENT * len {
             replacement.install_as(name).await?;
         }

@@ -1,4 +1,4 @@
-//! Presents a compacted file as the segment that it was made from.
+//! Reads a compacted file as if it were the original, uncompressed segment.
 
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -11,7 +11,8 @@ use super::format::{Block, HEAD_LEN, Head, len_of};
 use crate::segment::around::UNREADABLE;
 use crate::segment::file::{FIRST_FRAME_OFFSET, SEGMENT_MAGIC};
 
-/// A read-only segment. A corrupt block reads as invalid frames, like any other corruption.
+/// A read-only `File` that decompresses a compacted segment on demand. Reading a corrupt block returns invalid frame
+/// bytes, so callers handle it like any other corruption.
 pub(crate) struct CompactedFile {
     file: Arc<dyn File>,
     path: PathBuf,
@@ -20,10 +21,11 @@ pub(crate) struct CompactedFile {
 }
 
 impl CompactedFile {
-    /// Opens `file`, which is at `path`. Returns `None` if it is not compacted, or both heads or both tables are corrupt.
+    /// Opens `file`, which is at `path`. Returns `None` if it is not compacted, or if both copies of its header or both
+    /// copies of its block table are corrupt.
     ///
     /// # Errors
-    /// The disk fails.
+    /// Fails on a disk error.
     pub(crate) async fn open(
         file: Arc<dyn File>,
         path: &Path,
@@ -44,7 +46,7 @@ impl CompactedFile {
         outcome
     }
 
-    /// Returns whether both copies of the file's head and both copies of its block table are intact.
+    /// Returns whether both copies of the file's header and both copies of its block table are intact.
     ///
     /// # Errors
     /// Fails on a disk error.
@@ -64,7 +66,7 @@ impl CompactedFile {
         self.blocks.last().map_or(FIRST_FRAME_OFFSET, |last| last.original.end)
     }
 
-    /// The length of the file on disk.
+    /// Returns the length of the compacted file on disk.
     pub(crate) fn stored_len(&self) -> u64 {
         self.head.file_len()
     }
@@ -79,7 +81,7 @@ impl CompactedFile {
         read(self.file.as_ref(), &block.stored).await
     }
 
-    /// Appends the bytes that the segment has in `range` to `out`.
+    /// Decompresses the bytes in `range` of the original segment, and appends them to `out`.
     async fn read_into(&self, out: &mut BytesMut, range: Range<u64>) -> Result<(), DiskError> {
         let part_of = |whole: &Range<u64>| {
             let index = |offset: u64| len_of(&(whole.start..offset.clamp(whole.start, whole.end)));
@@ -176,7 +178,8 @@ impl File for CompactedFile {
         Box::pin(std::future::ready(Ok(self.original_len())))
     }
 
-    /// Fails unless `len` is the current length. That no-op call is allowed because an index rebuild makes it.
+    /// Succeeds without effect if `len` is the segment's original length, because an index rebuild makes such a call.
+    /// Fails for any other length.
     fn set_len(&self, len: u64) -> DiskFut<'_, ()> {
         if len == self.original_len() {
             Box::pin(std::future::ready(Ok(())))

@@ -91,7 +91,7 @@ impl<'a> Replacement<'a> {
         let (bytes, offset) = (std::mem::take(&mut self.buffer), self.written);
         self.written += bytes.len() as u64;
         self.file.write_all_at(vec![bytes.into()], offset).await?;
-        // One large sync at the end would delay the syncs of the logs.
+        // Sync periodically, because one large sync at the end would delay the log syncs that appends wait for.
         if self.written - self.synced >= MERGE_SYNC_BYTES {
             self.synced = self.written;
             self.file.sync_data().await?;
@@ -123,7 +123,7 @@ impl<'a> Replacement<'a> {
         self.dir.join(SegmentFile::Log.name(self.number))
     }
 
-    /// The length of the finished file on disk.
+    /// Returns the length of the finished file on disk.
     pub(super) fn stored_len(&self) -> u64 {
         self.compacted.as_ref().map_or(self.written, |it| it.stored_len())
     }
@@ -159,18 +159,18 @@ pub(crate) struct Compactor<'a> {
     block: Vec<u8>,
     block_bytes: u64,
     filler_bytes: u64,
-    /// Reads the new file back, once it is written.
+    /// The reader that verifies the new file. `None` until the file is completely written.
     check: Option<FrameReader>,
     is_verified: bool,
-    /// Whether tags were removed, which secondary indexes may still list.
+    /// Whether this compaction removed any event tags. Secondary indexes may still contain those tags.
     pub(crate) had_tags: bool,
 }
 
 impl<'a> Compactor<'a> {
-    /// Begins to compact segment `number`, whose frames must end with its file.
+    /// Starts compacting segment `number`. Its file, `source`, must end directly after the last frame.
     ///
     /// # Errors
-    /// The segment header cannot be read, or the disk fails.
+    /// Fails if the segment header cannot be read, or on a disk error.
     pub(crate) async fn begin(
         io: &'a Io,
         dir: &'a Path,

@@ -153,7 +153,7 @@ fn segment_rejects_frames_that_do_not_continue_its_log() {
 
 #[test]
 #[should_panic(expected = "term 2 after 3")]
-fn placing_a_frame_with_a_lower_term_panics() {
+fn appending_a_frame_with_a_lower_term_than_the_previous_frame_panics() {
     ActiveSegment::new(header()).place(2);
 }
 

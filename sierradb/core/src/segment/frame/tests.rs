@@ -40,7 +40,7 @@ fn frames_are_8_byte_aligned_and_their_last_byte_is_the_padding_length() {
 }
 
 #[test]
-fn encoding_a_frame_in_two_steps_gives_the_same_bytes_as_in_one() {
+fn frame_bytes_are_identical_whether_encoded_in_place_or_from_a_log_entry() {
     let zeros = entry(&[0; 2000]);
     for entry in [entry(b"body"), entry(&[7; 64]), entry(&[]), zeros] {
         let encoded = encode(&entry, place(4096));
@@ -71,7 +71,7 @@ fn encoding_panics_if_the_body_no_longer_matches_its_checksum() {
 }
 
 #[test]
-fn header_at_accepts_only_the_position_a_frame_was_encoded_for() {
+fn encoded_frame_is_reusable_only_with_the_same_index_term_and_previous_checksum() {
     let made = encode(&entry(b"body"), place(4096));
     assert_eq!(header_at(&made, place(4096)), decode_header(&made).ok());
     let others = [

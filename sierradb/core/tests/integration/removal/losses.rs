@@ -113,7 +113,7 @@ async fn visible(world: &World) -> Vec<EventRecord> {
     events
 }
 
-/// Makes the body of the first note with this name unreadable.
+/// Corrupts the body of the first removal log record in `dir` whose event name is `name`.
 fn corrupt_note(world: &World, dir: &str, name: &str) {
     let text = format!("removals{name}");
     let place = files_in(world, dir).into_iter().find_map(|(path, _)| {
@@ -210,7 +210,7 @@ fn backup_repair_from_a_compacted_source_loses_only_the_corrupt_frames_content()
 }
 
 #[test]
-fn backup_removes_erased_content_again_from_a_segment_reverted_to_an_old_copy() {
+fn backup_reapplies_an_erasure_if_its_segment_file_was_replaced_by_an_older_copy() {
     simulated(12, async |mut world| {
         append_singles(&mut world, 3, 1000, 1).await;
         back_up(&world).await;
@@ -228,7 +228,7 @@ fn backup_removes_erased_content_again_from_a_segment_reverted_to_an_old_copy() 
 fn stream_and_partition_scans_agree_with_compacted_events_in_mid_stream() {
     simulated(5, async |mut world| {
         append_singles(&mut world, 200, 1000, 1000).await;
-        // A stream scan bisects for its first visible event only if version 0 is trimmed.
+        // Trim version 0, because only then does a stream scan binary-search for its first visible event.
         world.remove(Removal::Trim, |it| it.stream_version == 0).await;
         let (old, _) = back_up(&world).await;
         trim_all_but_stream_0(&mut world).await;
@@ -281,7 +281,8 @@ fn repair_recreates_lost_trims_and_erasures_in_the_log() {
             let status = world.db.removal_status(0).await.unwrap();
             assert_eq!((status.erased, status.trimmed, status.undoable), (1, 15, 2), "{name}");
             world.check_reads().await;
-            // A backup does not copy the file `removals`.
+            // Back up and restore, to check that the repaired log alone has the removals. A backup does not copy the
+            // `removals` file.
             back_up(&world).await;
             world.close_and_verify().await;
             lose_database(&world).await;
@@ -293,7 +294,7 @@ fn repair_recreates_lost_trims_and_erasures_in_the_log() {
 }
 
 #[test]
-fn repair_keeps_a_trim_undone_when_its_undo_note_is_corrupt() {
+fn repair_keeps_events_visible_if_the_record_that_undid_their_trim_is_corrupt() {
     simulated(8, async |mut world| {
         world.fill(20).await;
         world.remove(Removal::Trim, |it| it.stream_version < 5).await;
@@ -307,7 +308,7 @@ fn repair_keeps_a_trim_undone_when_its_undo_note_is_corrupt() {
 }
 
 #[test]
-fn repair_without_the_removals_file_reports_that_trimmed_events_reappear() {
+fn repair_reports_a_corrupt_trim_record_as_lost_if_the_saved_trim_state_is_missing() {
     simulated(9, async |mut world| {
         trim_in_steps(&mut world).await;
         corrupt_note(&world, DIR, "trimmed");
@@ -324,7 +325,7 @@ fn repair_without_the_removals_file_reports_that_trimmed_events_reappear() {
 }
 
 #[test]
-fn restore_that_skips_a_corrupt_removal_note_reports_that_trimmed_events_reappear() {
+fn restore_that_skips_a_corrupt_removal_record_reports_that_trimmed_events_reappear() {
     simulated(10, async |mut world| {
         trim_in_steps(&mut world).await;
         reopen(&mut world).await;

@@ -207,7 +207,7 @@ fn backup_check_reports_no_corruption_while_erasures_are_being_applied() {
 }
 
 #[test]
-fn backup_and_restore_apply_erasures_that_an_older_release_only_copied() {
+fn backup_and_restore_apply_erasures_that_an_older_release_left_unapplied_in_the_backup() {
     for has_next_run in [false, true] {
         simulated(2, async |mut world| {
             let before = erase_after_backup(&mut world).await;
@@ -262,7 +262,7 @@ fn restore_that_skips_corruption_still_applies_pending_erasures() {
 }
 
 #[test]
-fn restore_warns_of_missed_erasures_if_a_pending_tombstone_is_corrupt() {
+fn restore_warns_of_missed_erasures_if_an_unapplied_erase_record_is_corrupt() {
     simulated(4, async |mut world| {
         let before = erase_after_backup(&mut world).await;
         let point = CrashPoint::Mark("backup.segment_redacted", 1);
@@ -306,7 +306,7 @@ fn trimmed_segments_are_compacted_in_the_backup_and_the_restored_database() {
         back_up(&world).await;
         assert!(is_compacted(&world));
         let len = world.host.current_image(FIRST).unwrap().len() as u64;
-        // Corrupt the compacted file's head, then a block, then the copy of the head.
+        // Corrupt the compacted file's header, then a block, then the second copy of the header.
         for offset in [20, 5000, len - 1] {
             world.host.flip_bit(FIRST, offset, 0);
             back_up(&world).await;
@@ -367,8 +367,8 @@ fn backup_repairs_a_corrupt_compacted_block_without_restoring_erased_content() {
         let table_offset = u64::from_le_bytes(redacted[16..24].try_into().unwrap());
         let blocks = 4096..usize::try_from(table_offset).unwrap();
         assert!(world.host.durable_image(FIRST).unwrap()[blocks.clone()] == redacted[blocks]);
-        // This snapshot predates the erasure, so no tombstone would hide erased content that the repair had brought
-        // back.
+        // Restore the snapshot from before the erasure. It has no erase record, so any erased content that the repair
+        // brought back would be visible.
         restore(&mut world, before, false).await;
     });
 }

@@ -35,7 +35,7 @@ async fn dump(world: &World, number: u64) -> Vec<DumpItem> {
     items
 }
 
-/// The positions of the frames of a partition in the first segment.
+/// Returns the byte ranges of a partition's frames in the first segment.
 async fn frames(world: &World, partition: u16) -> Vec<Range<u64>> {
     let place = |item| match item {
         DumpItem::Frame { offset, len, partition_id, .. } if partition_id == partition => {
@@ -116,7 +116,7 @@ fn export_omits_erased_content_after_an_interrupted_erasure() {
 }
 
 #[test]
-fn a_redacted_export_keeps_the_trims_but_not_their_reasons() {
+fn redacted_export_keeps_events_trimmed_but_omits_the_stated_reason_for_a_trim() {
     simulated(2, async |mut world| {
         trim_most(&mut world).await;
         let nothing = Removal::Trim(Targets { partition: PARTITION, sequences: Vec::new() });
@@ -238,7 +238,7 @@ fn repair_prevents_reuse_of_lost_sequences_that_were_erased_or_trimmed() {
 }
 
 #[test]
-fn trim_remains_undone_after_repairing_the_loss_of_its_undo_note() {
+fn events_stay_visible_after_a_repair_if_the_record_that_undid_their_trim_is_lost() {
     for has_saved_state in [false, true] {
         simulated(7, async |mut world| {
             world.fill(5).await;
@@ -263,7 +263,7 @@ fn trim_remains_undone_after_repairing_the_loss_of_its_undo_note() {
 }
 
 #[test]
-fn rebuilt_manifest_requires_trim_and_redaction_even_if_feature_notes_are_lost() {
+fn manifest_rebuild_keeps_trim_and_redaction_enabled_if_their_feature_records_are_lost() {
     simulated(8, async |mut world| {
         world.fill(5).await;
         world.remove(Removal::Trim, |it| it.stream_version == 0).await;

@@ -134,7 +134,8 @@ impl World {
             .unwrap();
     }
 
-    /// Appends grace period notes, as a leader would, until no trim can be undone.
+    /// Waits until the grace period of every trim has expired, appending the log records that track elapsed time as a
+    /// leader would.
     pub(super) async fn pass_grace(&mut self) {
         while self.db.removal_status(0).await.unwrap().undoable > 0 {
             self.io.sleep(Duration::from_secs(1)).await;

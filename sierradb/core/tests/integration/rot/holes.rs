@@ -1,4 +1,5 @@
-//! Tests that repairing a hole keeps all readable events, with their sequences and versions.
+//! Tests that repairing a hole (an unreadable range of a log) keeps all readable events, with their sequences and
+//! versions.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -340,7 +341,8 @@ async fn repaired_until_power_is_lost(host: SimHost, point: CrashPoint, segments
     let dir = Path::new(DIR);
     let loss = find_hole_loss(&io, dir, 0).await.unwrap();
     if segments > 1 {
-        // Create `damaged/` in advance, or the repair would sync the whole directory when it creates it.
+        // Create `damaged/` in advance. Otherwise the repair would sync the bucket directory when creating it, which
+        // could hide a missing sync.
         io.disk().create_dir(&segment(1).with_file_name("damaged")).await.unwrap();
     }
     host.crash_at(point, CrashKind::Power);
