@@ -36,7 +36,7 @@ pub struct Cursor {
 /// The reason why a cursor is invalid for a database.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CursorFault {
-    /// The cursor has this many partitions, but the database has a different number.
+    /// The cursor's partition count, given here, differs from the database's partition count.
     Partitions(usize),
     /// The cursor belongs to another database with the same number of partitions.
     Database,
@@ -105,16 +105,18 @@ impl fmt::Display for Cursor {
     }
 }
 
-/// The mask for the checksum bits in a cursor's seal.
+/// The mask for the checksum bits in a cursor's seal (the trailing number that contains the database id and checksum).
 const CHECKSUM: u64 = u32::MAX as u64;
 
-/// Returns the 31 bits of the database id that a cursor's seal stores, shifted into place.
+/// Returns the 31 bits of the database id that a cursor stores, shifted to their position in the cursor's seal (its
+/// trailing validation number).
 fn name_of(database: Uuid) -> u64 {
     let (_, low) = database.as_u64_pair();
     (low << 32) & !SEAL
 }
 
-/// Computes a cursor's seal, which combines a checksum of the cursor with the database id bits `name` from `name_of`.
+/// Computes a cursor's seal (its trailing validation number) from a checksum of the cursor and from `name`, the
+/// database id bits that `name_of` returns.
 fn seal(turn: u16, positions: &[u64], name: u64) -> u64 {
     let numbers = std::iter::once(u64::from(turn)).chain(positions.iter().copied());
     // 64-bit FNV-1a, folded to 32 bits. It misses a modification about once in four billion times.

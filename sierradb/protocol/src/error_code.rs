@@ -20,7 +20,7 @@ pub enum ErrorCode {
     WrongVer,
     /// `DUPEVENT`: a different event already has this event id.
     DupEvent,
-    /// `NOTFOUND`: the subscription, group, delivery, event, stream or rule does not exist.
+    /// `NOTFOUND`: the subscription, consumer group, delivery, event, stream or retention rule does not exist.
     NotFound,
     /// `TRYAGAIN`: the server temporarily cannot accept the request. Nothing was written.
     TryAgain,

@@ -1,7 +1,7 @@
 //! Filters for reads, and conditions for writes.
 //!
-//! A [`Selector`] describes events by name, stream id and tags. A [`Filter`] is a list of alternative selectors, and a
-//! [`Condition`] says that no event matches one.
+//! A [`Selector`] matches events by name, stream id and tags. A [`Filter`] is a list of alternative selectors. A
+//! [`Condition`] requires that no event matches a selector, or that a stream has an expected version.
 
 use std::fmt;
 
@@ -37,11 +37,11 @@ pub enum FilterError {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Selector {
-    /// The event has one of these names.
+    /// The event names to match. An event must have one of them.
     pub names: Vec<Bytes>,
-    /// The event's stream id starts with one of these prefixes.
+    /// The stream id prefixes to match. An event's stream id must start with one of them.
     pub prefixes: Vec<Bytes>,
-    /// The event has all of these tags.
+    /// The tags to match. An event must have all of them.
     pub tags: Vec<Bytes>,
 }
 
@@ -193,14 +193,14 @@ impl Filter {
 /// partition key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Condition {
-    /// A stream has the expected version before the write.
+    /// Requires a stream to have the expected version before the write.
     Stream {
-        /// The stream. The write does not have to append to it.
+        /// The stream whose version is checked. The write does not have to append to this stream.
         stream_id: StreamId,
         /// The version that the stream must have.
         expected: ExpectedVersion,
     },
-    /// No event at or after the sequence `from` matches `selector`.
+    /// Requires that no event at or after the sequence `from` matches `selector`.
     Absent {
         /// The events that must not exist.
         selector: Selector,

@@ -8,14 +8,15 @@ pub fn glob_matches(pattern: &[u8], text: &[u8]) -> bool {
     matches(pattern, text, |byte| byte.to_ascii_lowercase())
 }
 
-/// Like `glob_matches`, but case-sensitive, as stream ids are.
+/// Like `glob_matches`, but case-sensitive, which is required for matching stream ids.
 pub fn glob_matches_exactly(pattern: &[u8], text: &[u8]) -> bool {
     matches(pattern, text, |byte| byte)
 }
 
 /// Returns true if `pattern` may match some longer text that starts with `beginning`. It is case-sensitive.
 pub fn glob_begins(pattern: &[u8], beginning: &[u8]) -> bool {
-    // The possible match states, each stored as the length of the remaining pattern. A `*` can end at any byte.
+    // A `*` can match any number of bytes, so several match states are possible at once. Each state is stored as the
+    // length of the remaining pattern.
     let mut open = BTreeSet::new();
     open_up(pattern, &mut open);
     for byte in beginning {
@@ -169,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn prefix_check_rejects_globs_that_match_no_longer_text_with_that_prefix() {
+    fn glob_begins_is_true_only_if_the_pattern_can_match_an_extension_of_the_prefix() {
         for pattern in ["*", "es:*", "es:stream:a", "e[st]:s*", "?s:stream:*", "*:a", "es:stream:?"]
         {
             assert!(glob_begins(pattern.as_bytes(), b"es:stream:"), "{pattern}");

@@ -41,11 +41,11 @@ impl fmt::Display for GroupName {
 pub struct ConsumerName(String);
 
 impl ConsumerName {
-    /// Checks a name, which must be UTF-8 without control characters.
+    /// Validates a consumer name, which must be UTF-8 without control characters.
     ///
     /// # Errors
     ///
-    /// [`ParseError::InvalidConsumerName`].
+    /// Returns [`ParseError::InvalidConsumerName`] if the name is empty, too long or has an invalid character.
     pub fn new(name: impl AsRef<[u8]>) -> Result<Self, ParseError> {
         let name = name.as_ref();
         let text = text_of(name, CONSUMER_NAME_MAX_BYTES, |it| !it.is_control());
@@ -69,11 +69,12 @@ fn text_of(name: &[u8], max_bytes: usize, is_allowed: impl Fn(char) -> bool) -> 
     text.chars().all(is_allowed).then(|| text.to_owned())
 }
 
-/// Identifies one delivery of a batch within its group.
+/// Identifies one delivery of an event batch to a consumer, within a consumer group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Delivery {
     /// The partition of the batch.
     pub partition: PartitionId,
-    /// A counter that increases with each delivery in this partition, until the database is restored or recovered.
+    /// A counter that increases with each delivery in this partition. It may go back if the database is restored or
+    /// recovered.
     pub number: u64,
 }

@@ -18,7 +18,7 @@ pub const NAMESPACE_PARTITION_KEY: Uuid =
 
 const HASH_SHIFT: u32 = 46;
 
-/// The partition hash of any UUID: its bits 46 to 61, counted from the right.
+/// Returns the partition hash of any UUID, which is bits 46 to 61, counted from the least significant bit.
 pub const fn uuid_to_partition_hash(id: Uuid) -> u16 {
     let [.., high, low] = (id.as_u128() >> HASH_SHIFT).to_be_bytes();
     u16::from_be_bytes([high, low])
@@ -54,7 +54,7 @@ pub const fn uuid_v7_with_partition_hash_from(
     random_b: u64,
     partition_hash: u16,
 ) -> Uuid {
-    // Widening casts: `From` is not const.
+    // These lossless conversions use `as`, because `From` cannot be called in a `const fn`.
     let bits = ((unix_ms as u128 & 0xffff_ffff_ffff) << 80)
         | (0x7 << 76)
         | ((random_a as u128 & 0xfff) << 64)

@@ -15,8 +15,8 @@ pub enum Key {
 }
 
 impl Key {
-    /// Returns the partition key as a UUID. This hashes the whole of a `Name`, so callers must apply the database's
-    /// [`KeyRule`] first.
+    /// Returns the partition key as a UUID. For `Key::Name` this hashes the entire name, so callers must first apply
+    /// the database's [`KeyRule`], which may select only a part of the name.
     pub fn uuid(&self) -> Uuid {
         match self {
             Self::Name(name) => default_partition_key(name.as_bytes()),
@@ -29,10 +29,11 @@ impl Key {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum KeyRule {
-    /// The whole stream id.
+    /// The partition key is derived from the whole stream id.
     #[default]
     WholeName,
-    /// The text between the first `{` and the next `}`. If there is none or it is empty, the whole stream id.
+    /// The partition key is derived from the text between the first `{` and the next `}` of the stream id. If that text
+    /// is missing or empty, the whole stream id is used.
     Braces,
 }
 
@@ -62,7 +63,7 @@ impl KeyRule {
         }
     }
 
-    /// The default partition key of the stream `name`.
+    /// Returns the default partition key of the stream `name` under this rule.
     pub fn key_of(self, name: &[u8]) -> Uuid {
         default_partition_key(self.text(name))
     }

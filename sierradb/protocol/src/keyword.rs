@@ -13,12 +13,13 @@ pub(crate) const fn upper_key(word: &[u8]) -> Option<u128> {
     }
 }
 
-/// Packs `word` like [`upper_key`], but preserves its case.
+/// Packs `word` into an integer like [`upper_key`], but preserves its case.
 ///
-/// This runs for every request, so it uses two loads of eight or four bytes, which may overlap.
+/// This runs for every request. For speed, it reads the word with two possibly overlapping loads of eight or four bytes
+/// each.
 #[inline]
 pub(crate) const fn key(word: &[u8]) -> Option<u128> {
-    // Widening casts: `From` is not const.
+    // The lossless conversions below use `as`, because `From` cannot be called in a `const fn`.
     if word.len() > KEYWORD_MAX_BYTES {
         return None;
     }
@@ -82,8 +83,11 @@ impl Letters {
 /// The ASCII case bit (0x20) in every byte. Setting it makes letters lower case, but may also change other characters.
 pub(crate) const BLANKS: u128 = u128::from_ne_bytes([b' '; 16]);
 
-/// Converts all 16 bytes to ASCII upper case at once. In each byte, one sum sets the high bit if the byte is at least
-/// `a`, and the other if it is above `z`. Neither sum carries into the next byte.
+/// Converts all 16 bytes to ASCII upper case at once.
+///
+/// Adding `TO_A` sets a byte's high bit if the byte is at least `a`, and adding `BEYOND_Z` sets it if the byte is above
+/// `z`. So the high bits of the two sums differ only for lower-case letters. Neither addition carries into the next
+/// byte.
 const fn upper(letters: u128) -> u128 {
     const HIGH_BITS: u128 = u128::from_ne_bytes([0x80; 16]);
     const TO_A: u128 = u128::from_ne_bytes([0x80 - b'a'; 16]);

@@ -15,7 +15,7 @@ pub const QUOTED_MAX_BYTES: usize = 128;
 /// The fixed overhead that each event adds to the size of its transaction.
 pub const EVENT_OVERHEAD_BYTES: usize = 128;
 
-/// Largest timestamp in milliseconds whose nanoseconds still fit 63 bits.
+/// The largest timestamp, in milliseconds, that still fits in 63 bits when converted to nanoseconds.
 pub const TIMESTAMP_MAX_MS: u64 = 9_223_372_036_854;
 
 /// The maximum stream version or partition sequence, which is the largest integer that a RESP reply can contain.
@@ -24,7 +24,8 @@ pub const POSITION_MAX: u64 = i64::MAX.unsigned_abs();
 /// The default `COUNT` of a scan.
 pub const SCAN_COUNT_DEFAULT: u64 = 100;
 
-/// The maximum length of a keyword or command name. Longer arguments are never compared with them.
+/// The maximum length of a keyword or command name. A longer argument is treated as a non-keyword without any
+/// comparison.
 pub const KEYWORD_MAX_BYTES: usize = 16;
 
 /// The maximum length of an argument for which a spelling suggestion is computed.

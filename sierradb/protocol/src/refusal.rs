@@ -1,9 +1,9 @@
 #![deny(clippy::wildcard_enum_match_arm)]
 //! Errors for requests that were parsed successfully but are refused or fail.
 //!
-//! Invalid arguments are a [`ParseError`](crate::ParseError), and the decoder reports errors in the RESP framing.
-//! `docs/reference/errors.md` explains how to resolve some of the errors, and `cargo ci tidy` checks the messages that
-//! the page quotes.
+//! Invalid arguments are reported as a [`ParseError`](crate::ParseError) instead, and invalid RESP framing is reported
+//! by the decoder. `docs/reference/errors.md` explains how to resolve some of the errors, and `cargo ci tidy` checks
+//! that the messages quoted there match the code.
 
 use uuid::Uuid;
 
@@ -146,7 +146,7 @@ pub enum Refusal {
         "partition key must be the same for all events in a stream: expected {expected}, got {got}; use PARTITION_KEY {expected}"
     )]
     OtherPartitionKey { expected: Uuid, got: Uuid },
-    /// The request violates some other constraint, which `rule` describes.
+    /// The request violates a constraint that has no variant of its own. `rule` is the error message.
     #[error("{rule}")]
     Invalid { rule: String },
     #[error(

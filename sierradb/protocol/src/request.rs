@@ -25,7 +25,7 @@ pub struct Request<'a> {
     spans: &'a [Span],
 }
 
-/// A request that outlives its decoder.
+/// An owned request, which remains valid after the decoder that produced it has moved on or been dropped.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct KeptRequest {
     frame: Bytes,

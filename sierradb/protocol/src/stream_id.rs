@@ -168,7 +168,8 @@ fn check_len(name: &[u8]) -> Result<(), EventNameError> {
 fn is_plain(name: &[u8]) -> bool {
     const ONES: u64 = u64::from_ne_bytes([1; 8]);
     const HIGH_BITS: u64 = u64::from_ne_bytes([0x80; 8]);
-    // Subtracting one sets the high bit of a NUL byte. Only a NUL can cause a borrow from the next byte.
+    // A non-ASCII byte already has its high bit set, and subtracting one from each byte sets the high bit of a NUL. A
+    // borrow between bytes cannot change the result, because only a NUL causes one.
     let is_plain = |eight: [u8; 8]| {
         let eight = u64::from_ne_bytes(eight);
         (eight | eight.wrapping_sub(ONES)) & HIGH_BITS == 0

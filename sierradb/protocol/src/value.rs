@@ -15,7 +15,8 @@ use crate::error_code::ErrorCode;
 use crate::field::{EventField, FieldList};
 use crate::reply::EventFields;
 
-/// Receives one or more replies as a sequence of calls, in pre-order.
+/// A destination for replies. A writer makes one call per value, and starts each map or array before writing its
+/// elements.
 pub trait Sink {
     /// Hints that about `bytes` bytes follow, so that the sink can reserve space instead of reallocating.
     fn expect(&mut self, bytes: usize) {
@@ -165,7 +166,7 @@ impl Value {
 pub struct ValueBuilder {
     /// The completed top-level values.
     done: Vec<Value>,
-    /// The unfinished aggregates, outermost first.
+    /// The maps, arrays and push frames that are still missing elements, outermost first.
     open: Vec<Open>,
 }
 
@@ -179,7 +180,8 @@ enum Kind {
 #[derive(Debug)]
 struct Open {
     kind: Kind,
-    /// The declared number of values, which is always greater than `items.len()`.
+    /// The number of elements that the writer declared for this aggregate. It is always greater than `items.len()`,
+    /// because an aggregate is closed as soon as it is full.
     len: usize,
     items: Vec<Value>,
 }

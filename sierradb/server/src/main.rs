@@ -3,8 +3,8 @@
 
 use std::process::ExitCode;
 
-/// mimalloc suits the server, which allocates events on some threads and frees them on others thousands of times a
-/// second.
+/// The global allocator. The server constantly allocates events on one thread and frees them on another, which mimalloc
+/// handles well.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 

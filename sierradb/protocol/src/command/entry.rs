@@ -1,11 +1,13 @@
-//! Commands and subcommands by full name, with their ACL categories. Used by `COMMAND` and by permission checks.
+//! Looks up commands and subcommands by full name, and determines their ACL categories. Used by `COMMAND` and by
+//! permission checks.
 
 use bytes::Bytes;
 
 use crate::command::spec::{Flag, Spec};
 use crate::command::table::{AnyCommand, COMMANDS, Command, find};
 
-/// The first nine ACL categories of [`ALL_CATEGORIES`]. Adding to this array would change its public type.
+/// The first nine ACL categories of [`ALL_CATEGORIES`]. The remaining categories are not added here, because the
+/// array's length is part of its public type.
 pub const CATEGORIES: [&str; 9] =
     ["read", "write", "pubsub", "admin", "dangerous", "fast", "slow", "connection", "transaction"];
 
@@ -39,12 +41,12 @@ pub struct Entry {
 }
 
 impl Entry {
-    /// All commands, without their subcommands.
+    /// Returns the entries of all commands, without their subcommands.
     pub fn commands() -> impl Iterator<Item = Self> {
         COMMANDS.iter().map(|spec| Self { parent: None, spec })
     }
 
-    /// All commands, each followed by its subcommands.
+    /// Returns the entries of all commands, each followed by the entries of its subcommands.
     pub fn all() -> impl Iterator<Item = Self> {
         Self::commands().flat_map(|entry| std::iter::once(entry).chain(entry.subcommands()))
     }
@@ -62,12 +64,12 @@ impl Entry {
         }
     }
 
-    /// Returns the entry of a parsed command, or that of its subcommand if it has one.
+    /// Returns the entry for a parsed command. If the request names a subcommand, returns the subcommand's entry.
     pub fn of(command: &Command) -> Self {
         Self::of_words(command.spec(), || command.to_args())
     }
 
-    /// Like `of`, but for an `AnyCommand`.
+    /// Returns the entry for a parsed `AnyCommand`. If the request names a subcommand, returns the subcommand's entry.
     pub fn of_any(command: &AnyCommand) -> Self {
         Self::of_words(command.spec(), || command.to_args())
     }

@@ -46,7 +46,7 @@ pub struct EPScan {
     pub range: Range,
     /// Whether to return the newest event first.
     pub is_reversed: bool,
-    /// The maximum number of events. With 0, the reply only reports whether there are any.
+    /// The maximum number of events to return. With 0, the reply only reports whether the range contains any events.
     pub count: Option<u64>,
 }
 

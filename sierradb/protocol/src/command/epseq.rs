@@ -21,7 +21,7 @@ pub(super) const SPEC: Spec = Spec {
     ..BASE
 };
 
-/// `EPSEQ`: sequence of the last event of a partition.
+/// `EPSEQ`: returns the sequence number of the last event in a partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct EPSeq {
     /// The partition to query.

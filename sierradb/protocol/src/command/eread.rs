@@ -123,7 +123,8 @@ impl ERead {
                 partitions.from == FollowFrom::Latest
             }
         };
-        // The subscription encoders omit `FROM LATEST` as their default, but `EREAD` defaults to `FROM 0`.
+        // Encode `FROM LATEST` explicitly. The subscription encoders above omit it because it is their default, whereas
+        // `EREAD` defaults to `FROM 0`.
         words.option("FROM", is_latest.then_some("LATEST"));
         words.option("COUNT", self.count);
         words.option("BYTES", self.bytes);
@@ -131,12 +132,13 @@ impl ERead {
     }
 }
 
-/// The sources of an [`ERead`]. It reuses the subscription types, whose `window` and `push` do not apply here.
+/// The streams or partitions that an [`ERead`] reads. The variants reuse the subscription request types, whose `window`
+/// and `push` fields do not apply to reads.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ReadSources {
-    /// Streams, whose positions are versions.
+    /// Reads from streams. The start positions are stream versions.
     Streams(ESub),
-    /// Partitions, whose positions are sequences.
+    /// Reads from partitions. The start positions are partition sequences.
     Partitions(EPSub),
 }
 

@@ -11,9 +11,9 @@ use crate::key::Key;
 use crate::limits::SCAN_COUNT_DEFAULT;
 use crate::parse_error::ParseError;
 
-/// `EREAD` with a filter or a key. Its reply has the entry `has_more`.
+/// An `EREAD` request that has a filter or reads by partition key. Its reply includes a `has_more` field.
 ///
-/// A read of partitions with an empty filter is sent as a plain `EREAD`, whose reply lacks that entry.
+/// A read of partitions with an empty filter is sent as a plain `EREAD`, whose reply lacks that field.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct EReadFiltered {
@@ -32,7 +32,8 @@ pub struct EReadFiltered {
 /// The events that an [`EReadFiltered`] searches.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum FilteredSources {
-    /// Partitions, whose positions are sequences. `window` and `push` must keep their defaults.
+    /// Searches whole partitions, starting at the given sequences. The `window` and `push` fields of the `EPSub` must
+    /// keep their defaults.
     Partitions(EPSub),
     /// The events of one partition key, read in partition sequence order.
     Key {
@@ -75,7 +76,7 @@ impl EReadFiltered {
     }
 }
 
-/// Parses the value of `FROM` in a read by key. `None` is `LATEST`.
+/// Parses the value of `FROM` in an `EREAD` by partition key. Returns `None` for `LATEST`.
 pub(super) fn key_start(args: &mut Args<'_>) -> Result<Option<u64>, ParseError> {
     let read = |word: &[u8]| match Upper::of(word).as_bytes() {
         b"LATEST" => Some(None),

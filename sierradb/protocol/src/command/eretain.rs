@@ -1,4 +1,4 @@
-//! `ERETAIN`: retention rules.
+//! The `ERETAIN` command, which manages retention rules.
 
 use std::time::Duration;
 
@@ -77,7 +77,8 @@ pub enum ERetain {
     DryRun(RetentionRule),
     /// Deletes the retention rule for this stream prefix.
     Delete(String),
-    /// `DELETE … UNDO`: deletes the rule, and undoes the trims of its streams that are still in their grace period.
+    /// `DELETE … UNDO`: deletes the retention rule for this stream prefix, and restores the matching streams' trimmed
+    /// events whose grace period has not ended.
     Undo(String),
 }
 

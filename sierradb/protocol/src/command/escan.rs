@@ -70,7 +70,7 @@ pub struct EScan {
     pub is_reversed: bool,
     /// The partition key, or `None` for the stream's default key.
     pub partition_key: Option<Uuid>,
-    /// The maximum number of events. With 0, the reply only reports whether there are any.
+    /// The maximum number of events to return. With 0, the reply only reports whether the range contains any events.
     pub count: Option<u64>,
 }
 

@@ -135,7 +135,8 @@ impl StreamSource {
     }
 }
 
-/// Parses streams until `ends` matches an argument. The first argument is always treated as a stream id.
+/// Parses a list of streams, stopping at the first argument for which `ends` returns true. The first argument of the
+/// list is always treated as a stream id.
 fn sources(
     args: &mut Args<'_>,
     ends: impl Fn(&[u8]) -> bool,

@@ -24,7 +24,7 @@ pub(super) const SPEC: Spec = Spec {
     ..BASE
 };
 
-/// `ESVER`: version of the last event of a stream.
+/// `ESVER`: returns the version of the last event in a stream.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ESVer {
     /// The stream to query.

@@ -50,19 +50,19 @@ pub struct ETrim {
 /// The change that an [`ETrim`] makes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TrimAction {
-    /// Trims the events before this version, which is at most the last version plus one.
+    /// Trims the events before this version. The value may be at most the stream's last version plus one.
     Before(u64),
     /// Restores all trimmed events whose grace period has not ended.
     Undo,
 }
 
 impl ETrim {
-    /// Trims the events before `version`.
+    /// Creates a request that trims the stream's events before `version`.
     pub fn before(stream_id: StreamId, version: u64) -> Self {
         Self { stream_id, action: TrimAction::Before(version), partition_key: None }
     }
 
-    /// Undoes the trims that are still in their grace period.
+    /// Creates a request that restores the stream's trimmed events whose grace period has not ended.
     pub fn undo(stream_id: StreamId) -> Self {
         Self { stream_id, action: TrimAction::Undo, partition_key: None }
     }

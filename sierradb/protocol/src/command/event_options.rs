@@ -24,7 +24,8 @@ pub struct AppendEvent {
     pub event_name: EventName,
     /// The event id. Without one, the server generates it, and the request cannot be retried safely.
     pub event_id: Option<Uuid>,
-    /// The version that the stream must have, counting earlier events of the same request.
+    /// The version that the stream must have before this event is appended, after applying the earlier events of the
+    /// same request.
     pub expected_version: ExpectedVersion,
     /// Milliseconds since the Unix epoch, at most 9223372036854. The default is the server's time.
     pub timestamp_ms: Option<u64>,
@@ -67,7 +68,7 @@ impl AppendEvent {
     }
 }
 
-/// A keyword of EAPPEND.
+/// An option keyword of `EAPPEND`.
 pub(super) enum Keyword {
     PartitionKey,
     OfEvent(EventOption),
@@ -179,7 +180,7 @@ pub(super) fn event_name(
     args: &mut Args<'_>,
     stream_id: &StreamId,
 ) -> Result<EventName, ParseError> {
-    // Check the case first, because that rules out nearly every event name without a keyword lookup.
+    // Check for lower-case letters first. Nearly every event name has one, so this usually avoids the keyword lookup.
     let is_keyword =
         |word: &[u8]| !word.iter().any(u8::is_ascii_lowercase) && Keyword::of(word).is_some();
     if args.peek().is_none_or(|word| is_keyword(&word)) {

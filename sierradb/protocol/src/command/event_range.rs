@@ -6,8 +6,10 @@ use crate::parse_error::ParseError;
 use crate::quote::Quoted;
 use crate::range::{Range, RangeEnd, RangeStart};
 
-/// Parses an optional start and end, which default to the first and the last event. Also returns whether they were `+
-/// -`, the Redis notation for reading backwards. `what` is "version" or "sequence", for error messages.
+/// Parses the optional start and end of a scan range, which default to the first and the last event.
+///
+/// The returned flag is true for the range `+ -`, the Redis notation for reading backwards. `what` is "version" or
+/// "sequence", for error messages.
 pub(super) fn range(args: &mut Args<'_>, what: &'static str) -> Result<(Range, bool), ParseError> {
     let Some(word) = args.peek().filter(|word| !is_option(word)) else {
         return Ok((Range::ALL, false));

@@ -74,7 +74,8 @@ pub struct EWrite {
     pub key: Option<Key>,
     /// The preconditions of the write, all of which must be satisfied.
     pub conditions: Vec<Condition>,
-    /// The events in order, at least one. They may have event ids only if there is no write id.
+    /// The events to append, in order. There must be at least one. Explicit event ids are allowed only if `write_id` is
+    /// `None`.
     pub events: Vec<WriteEvent>,
 }
 

@@ -72,7 +72,8 @@ impl FilterOptions {
             return Err(FilterError::EmptyAlternative);
         }
         self.ended.push(std::mem::take(&mut self.current));
-        // Fail already at the maximum, because another alternative must follow this `OR`.
+        // Another alternative must follow this `OR`, so reaching the maximum here means that the filter would exceed
+        // it.
         if self.ended.len() == ALTERNATIVES_MAX {
             return Err(FilterError::TooManyAlternatives);
         }
@@ -80,14 +81,15 @@ impl FilterOptions {
     }
 }
 
-/// Returns the name of the filter option `upper`, if it is one.
+/// If the upper-case argument `upper` is a filter keyword, returns that keyword as a static string.
 pub(super) fn filter_option(upper: &[u8]) -> Option<&'static str> {
     ["NAME", "PREFIX", "TAG", "OR", "SINCE", "NOPAYLOAD"]
         .into_iter()
         .find(|it| it.as_bytes() == upper)
 }
 
-/// Adds the value of the upper-case `option` to `selector`. Returns false if it is not `NAME`, `PREFIX` or `TAG`.
+/// Parses the value of the upper-case keyword `option` and adds it to `selector`. Returns false if `option` is not
+/// `NAME`, `PREFIX` or `TAG`.
 pub(super) fn take_selector_option(
     selector: &mut Selector,
     option: &[u8],

@@ -1,4 +1,4 @@
-//! Where subscriptions start: FROM LATEST, FROM n, FROM MAP … DEFAULT n.
+//! The start position of a subscription: `FROM LATEST`, `FROM <n>` or `FROM MAP … DEFAULT <n>`.
 
 use std::fmt::Display;
 
@@ -24,15 +24,16 @@ pub enum FollowFrom<Name> {
     At(u64),
     /// A separate start position for each stream or partition.
     Map {
-        /// The sources and their positions, at least one. If a source is listed more than once, the last entry wins.
+        /// Pairs of a stream or partition and its start position. There must be at least one pair. If a name is listed
+        /// more than once, the last entry wins.
         entries: Vec<(Name, u64)>,
-        /// The start position of unlisted sources. `None` means `LATEST`.
+        /// The start position of streams or partitions that are not in `entries`. `None` means `LATEST`.
         default: Option<u64>,
     },
 }
 
 impl<Name> FollowFrom<Name> {
-    /// Returns the start position of sources without a map entry. `None` means `LATEST`.
+    /// Returns the start position of streams or partitions that have no `FROM MAP` entry. `None` means `LATEST`.
     pub fn otherwise(&self) -> Option<u64> {
         match self {
             Self::Latest => None,

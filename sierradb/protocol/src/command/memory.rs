@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn error_messages_match_redis() {
+    fn slowlog_and_memory_parse_errors_use_the_same_messages_as_redis() {
         assert_eq!(refused("SLOWLOG GET x"), "ERR value is not an integer or out of range");
         assert_eq!(refused("MEMORY USAGE s SAMPLES"), "ERR syntax error");
         assert_eq!(refused("MEMORY USAGE s x 1"), "ERR syntax error");

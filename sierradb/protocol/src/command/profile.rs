@@ -1,8 +1,9 @@
-//! Describes each request once: the data that it touches, the permissions that it needs, and how long it may wait.
+//! Defines the properties of every request in one place: the data that it accesses, the permissions that it requires,
+//! and how long it may wait.
 //!
-//! The server derives permission checks, the order of a connection's requests, the slow log and the audit log from a
-//! [`Profile`], and the client derives its timeouts. The matches here have no wildcard, so a new command does not compile
-//! until it is described.
+//! The server uses a [`Profile`] to check permissions, to order a connection's requests, and to fill the slow log and
+//! the audit log. The client uses it to choose timeouts. The `match` expressions here have no wildcard arm, so a new
+//! command does not compile until it has a profile.
 
 #![deny(clippy::wildcard_enum_match_arm)]
 
@@ -38,7 +39,7 @@ pub struct Profile<'a> {
     pub block_ms: Option<u64>,
     /// Whether the slow log ignores the request, because it may wait for events.
     pub may_block: bool,
-    /// Whether the request works through many events, so that a client must allow it a long timeout.
+    /// Whether the request may process many events, in which case clients must use a long timeout.
     pub is_long_running: bool,
     /// Whether the request keeps using its user's permissions after the initial check, as subscriptions, blocking reads
     /// and transactions do.
@@ -62,7 +63,8 @@ pub enum Scope<'a> {
     Stream(&'a StreamId, Option<Uuid>),
     /// A read of one partition.
     Partition(PartitionSelector),
-    /// A read that may access any partition. The server may run the read again if it lacks memory for the reply.
+    /// A read that may access any partition. If the server runs out of reply memory, it may discard the result and run
+    /// the read again.
     AnyPartition,
     /// The request neither depends on other requests nor affects them.
     Nothing,
@@ -76,7 +78,7 @@ pub enum Needs<'a> {
     /// No stream permission is checked up front. Either the request accesses no stream, or its handler checks
     /// permissions once it knows the streams.
     Nothing,
-    /// Permission to run the named command as well.
+    /// Permission to run the named command, in addition to the request's own command.
     Command(&'static str),
     /// Read access to this stream.
     Read(&'a StreamId),
@@ -146,10 +148,12 @@ impl<'a> Profile<'a> {
     fn of_group(command: &'a EGroup) -> Self {
         match command {
             EGroup::Create(it) => Self { needs: Needs::Filter(&it.filter), ..EXCLUSIVE },
-            // Also require permission for `EREAD`, so that `+@write` alone does not let a user read events. The server
-            // may rerun this request like any read, because the consumer gets the same batch again.
+            // Also require permission for `EREAD`, so that `+@write` alone does not let a user read events.
+            //
+            // The read profile allows the server to rerun the request. That is safe, because a repeated `EGROUP READ`
+            // returns the same batch to the consumer.
             EGroup::Read(it) => Self::read(Needs::Command("eread"), it.block_ms),
-            // Unlike `BLOCK 0`, a timeout of 0 does not wait.
+            // `EGROUP WAIT` with a timeout of 0 returns immediately, whereas a `block_ms` of 0 means waiting forever.
             EGroup::Wait { timeout_ms: ms, .. } => {
                 Self { may_block: true, ..Self::read(Needs::Nothing, (*ms > 0).then_some(*ms)) }
             }
@@ -204,7 +208,7 @@ impl<'a> Profile<'a> {
             Command::PubSub(_) => Self { needs: READ_ALL, ..INDEPENDENT },
             Command::Multi => Self { lasts: true, skips_queue: true, ..INDEPENDENT },
             Command::Discard | Command::Watch(_) => Self { skips_queue: true, ..INDEPENDENT },
-            // The server narrows the scope of `EXEC` to that of the queued commands.
+            // `EXEC` is exclusive here, but the server replaces its scope with the scope of the queued commands.
             Command::Exec | Command::Quit | Command::Reset => {
                 Self { skips_queue: true, ..EXCLUSIVE }
             }

@@ -120,7 +120,7 @@ pub struct Channel {
     pub topic: Topic,
     /// `from=<n>`: the version or sequence to start at. With `None`, only new events are delivered.
     pub from: Option<u64>,
-    /// `window=<n>`: how many events may be sent beyond the acknowledged cursor.
+    /// `window=<n>`: the maximum number of events that may be sent but not yet acknowledged.
     pub window: Option<NonZeroU32>,
 }
 

@@ -27,7 +27,8 @@ pub struct Spec {
     pub subcommands: &'static [Spec],
     /// Extra ACL categories, in addition to those derived from `flags` and `group`.
     pub(crate) also_in: &'static [&'static str],
-    /// Parses the arguments after the command name, if [`Command`] can express every form of the command.
+    /// The parser for the arguments after the command name. It is used when `parse_any` is `None`, that is, when
+    /// [`Command`] can represent every form of the command.
     pub(crate) parse: Parser<Command>,
     /// The parser to use instead of `parse`, if the command has forms that only `AnyCommand` can represent.
     pub(crate) parse_any: Option<Parser<AnyCommand>>,
@@ -35,7 +36,7 @@ pub struct Spec {
 
 type Parser<T> = fn(&mut Args<'_>) -> Result<T, ParseError>;
 
-/// The default field values for table entries. It is not a command itself.
+/// The default `Spec` field values, which command table entries inherit with `..BASE`. It is not a command itself.
 pub(crate) const BASE: Spec = Spec {
     name: "",
     arity: 1,
@@ -58,21 +59,21 @@ pub(crate) const HELP: Spec =
 /// A property of a command that determines how clients and sessions handle it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Flag {
-    /// Changes data.
+    /// The command modifies stored data.
     Write,
-    /// Reads data.
+    /// The command only reads stored data.
     ReadOnly,
     /// Manages subscriptions, and is allowed in RESP2 subscriber mode.
     PubSub,
-    /// Is allowed before authentication.
+    /// The command is allowed before authentication.
     NoAuth,
     /// Runs in constant time, regardless of how much data is stored.
     Fast,
-    /// Is an administrative command.
+    /// The command is administrative.
     Admin,
-    /// Runs in the subscriber mode of RESP2 although it is not about subscriptions.
+    /// The command is allowed in RESP2 subscriber mode, although it does not manage subscriptions.
     InSubscriberMode,
-    /// Is idempotent, so it is safe to retry. `ReadOnly` implies this.
+    /// The command is idempotent, so it is safe to retry. `ReadOnly` implies this flag.
     Repeatable,
     /// Can be queued between `MULTI` and `EXEC`, although it is not an append.
     InTransaction,
@@ -123,8 +124,8 @@ impl Spec {
         self.flags.contains(&Flag::PubSub) || self.flags.contains(&Flag::InSubscriberMode)
     }
 
-    /// Returns true if a client may retry the command when its outcome is unknown. Appends must then have event ids or
-    /// a write id.
+    /// Returns true if a client may retry the command when its outcome is unknown. An append is safe to retry only if
+    /// it also has event ids or a write id.
     pub fn may_be_repeated(&self) -> bool {
         self.flags.contains(&Flag::Repeatable) || self.flags.contains(&Flag::ReadOnly)
     }
@@ -154,7 +155,7 @@ impl Spec {
     }
 }
 
-/// Binary search by upper-case name.
+/// Finds the spec with the upper-case `name` by binary search. `specs` must be sorted by name.
 pub(crate) fn find_in(specs: &'static [Spec], name: &[u8]) -> Option<&'static Spec> {
     let at = specs.binary_search_by(|spec| spec.name.as_bytes().cmp(name)).ok()?;
     specs.get(at)
@@ -176,7 +177,7 @@ impl Flag {
 }
 
 impl Argument {
-    /// A required argument.
+    /// Creates a required argument.
     pub(crate) const fn new(name: &'static str, kind: ArgumentKind) -> Self {
         Self { name, kind, token: None, optional: false, multiple: false }
     }

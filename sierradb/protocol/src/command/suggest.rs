@@ -23,7 +23,8 @@ pub(crate) fn unknown_option(
     place: ArgPosition<'_>,
 ) -> ParseError {
     let note = match (nearest(word, expected.iter().copied()), place) {
-        // The error message already says where this option belongs, which is a better hint.
+        // If `word` is a valid option elsewhere, the error message already says where it belongs, so add no further
+        // suggestion.
         _ if misplaced::hint(command, word).is_some() => OptionNote::None,
         (Some(option), _) => OptionNote::DidYouMean(option),
         (None, ArgPosition::BehindEventName(..)) if !could_be_name(word) => {
@@ -46,7 +47,8 @@ fn could_be_name(word: &[u8]) -> bool {
         && word.iter().all(|byte| byte.is_ascii_alphanumeric() || b"_-.:".contains(byte))
 }
 
-/// Returns the known keyword closest to `word`, if their Damerau-Levenshtein distance is at most a third of its length.
+/// Returns the known keyword closest to `word`, if their Damerau-Levenshtein distance is at most a third of the
+/// keyword's length.
 pub(crate) fn nearest(
     word: &[u8],
     known: impl Iterator<Item = &'static str>,

@@ -56,13 +56,13 @@ use crate::command::transaction;
 use crate::command::words::{Encode, Words};
 use crate::keyword::{BLANKS, Letters, key};
 
-/// Makes the request types and the table from one list, which has a row for each command, sorted by name.
+/// Generates the request enums and the command table from one list, which has a row for each command, sorted by name.
 ///
 /// | row | meaning |
 /// |---|---|
-/// | `Name(Type) = SPEC;` | a variant of [`Command`]. No such row may be added |
-/// | `Name(Type) = SPEC, added { Other(Type), };` | the same, with new forms that are variants of [`AnyCommand`] |
-/// | `= SPEC, added { Name(Type), };` | a new command |
+/// | `Name(Type) = SPEC;` | a variant of [`Command`]. That enum is frozen, so no such row may be added |
+/// | `Name(Type) = SPEC, added { Other(Type), };` | a variant of `Command`, plus newer forms of the command as variants of [`AnyCommand`] |
+/// | `= SPEC, added { Name(Type), };` | a newer command, which exists only in `AnyCommand` |
 macro_rules! commands {
     ($(
         $($(#[$doc:meta])* $name:ident $(($content:ty))?)? = $spec:path
@@ -134,7 +134,7 @@ commands! {
         AclDryRun(AclDryRun),
         /// Generate a password.
         AclGenPass(AclGenPass),
-        /// Make this node's users the users of the whole cluster.
+        /// Apply this node's ACL users to the whole cluster.
         AclShare(AclShare),
     };
     /// Log in.
@@ -221,7 +221,7 @@ commands! {
     /// Return the version of the last event of a stream.
     ESVer(ESVer) = esver::SPEC;
     = etrim::SPEC, added {
-        /// Trim a stream, or undo that.
+        /// Remove the oldest events of a stream, or restore trimmed events.
         ETrim(ETrim),
     };
     /// End a subscription.
@@ -234,7 +234,7 @@ commands! {
     Exec = transaction::EXEC;
     /// Choose the protocol, log in, name the connection.
     Hello(Hello) = hello::SPEC, added {
-        /// `HELLO` that names the database which the client expects.
+        /// `HELLO` with the database id that the client expects the server to have.
         CheckedHello(CheckedHello),
     };
     /// Return the named sections of the server's statistics, or the default sections if the list is empty.
@@ -306,7 +306,7 @@ pub fn position(name: &[u8]) -> Option<usize> {
 /// Hashes the first eight letters of a packed name, ignoring case. They are enough to distinguish all commands.
 #[inline]
 const fn slot(key: u128, factor: u64) -> usize {
-    // The casts lose nothing after the shifts, and the result is below 256.
+    // The casts do not truncate, because the shifts leave only 64 and 8 bits. The result is below 256.
     let letters = ((key | BLANKS) >> 64) as u64;
     (letters.wrapping_mul(factor) >> 56) as usize
 }

@@ -79,7 +79,7 @@ pub(crate) fn any_key() -> impl Strategy<Value = Key> {
     prop_oneof![any_stream_id().prop_map(Key::Name), any_uuid().prop_map(Key::Uuid)]
 }
 
-/// Up to two tags, names or prefixes, some of which look like keywords.
+/// Generates up to two values for use as tags, event names or prefixes. Some values are spelled like keywords.
 pub(crate) fn any_values() -> impl Strategy<Value = Vec<Bytes>> {
     prop::collection::vec("[a-z é:]{1,9}|OR|TAG|EVENT|CHECK".prop_map(Bytes::from), 0..3)
 }

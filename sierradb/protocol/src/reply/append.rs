@@ -33,7 +33,7 @@ pub struct MultiAppended {
     pub partition_key: Uuid,
     /// The partition that stores the events.
     pub partition_id: PartitionId,
-    /// The partition sequence of the first event. The others follow consecutively.
+    /// The partition sequence of the first appended event. The remaining events have consecutive sequences.
     pub first_partition_sequence: u64,
     /// The partition sequence of the last event.
     pub last_partition_sequence: u64,

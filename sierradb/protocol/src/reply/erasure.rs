@@ -114,12 +114,12 @@ pub struct Erasure {
     pub partition_id: PartitionId,
     /// The event's position in its partition.
     pub partition_sequence: u64,
-    /// The event, or `None` if it is corrupt.
+    /// The identifying fields of the erased event, or `None` if the event is corrupt.
     pub event: Option<ListedEvent>,
 }
 
 impl Erasure {
-    /// Creates a record with only the event's position filled in.
+    /// Creates an erasure record with only the event's partition and sequence filled in.
     pub fn new(partition_id: PartitionId, partition_sequence: u64) -> Self {
         let (erased_at_ms, user, reason, event) = Default::default();
         Self { erased_at_ms, user, reason, partition_id, partition_sequence, event }

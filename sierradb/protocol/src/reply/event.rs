@@ -1,6 +1,7 @@
-//! An event in a reply: either a map, whose keys and their order [`EventField`] defines, or a row of selected values.
+//! Encodes and decodes an event in a reply. An event is either a map, with the keys and key order that [`EventField`]
+//! defines, or a *row*: an array of the values selected with `FIELDS`.
 //!
-//! New map entries may be added only after the eleven that every event has. Readers ignore unknown entries.
+//! New map entries may be added only after the eleven entries that every event has. Readers ignore unknown entries.
 
 use bytes::Bytes;
 use uuid::Uuid;
@@ -65,8 +66,8 @@ pub struct Event {
     pub payload: Bytes,
 }
 
-/// A slight overestimate of the typical size of an event map without its four variable-length fields, in RESP2 or
-/// RESP3.
+/// The estimated size of an encoded event map, excluding the stream id, event name, metadata and payload. It is
+/// slightly above the typical size in both RESP2 and RESP3.
 const MAP_OVERHEAD: usize = 432;
 
 /// The maximum RESP sizes of a UUID, an integer, and the framing of a bulk string.

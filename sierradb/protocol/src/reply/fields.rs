@@ -70,7 +70,8 @@ fn pair(items: &[Value]) -> Option<(&Value, &Value)> {
 }
 
 impl Value {
-    /// Returns the error for a value that is not of the `expected` type. An error reply keeps its own code and message.
+    /// Returns the decoding error for a value that is not of the `expected` type. If the value is an error reply, the
+    /// result carries that reply's code and message instead.
     pub fn unexpected(&self, expected: &'static str) -> ReplyError {
         match self {
             Self::Error { code, text } => ReplyError::Refused { code: *code, text: text.clone() },

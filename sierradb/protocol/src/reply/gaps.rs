@@ -18,7 +18,7 @@ use crate::value::{Sink, Value};
 pub struct TrimmedFrame {
     /// The subscription that skipped the events.
     pub subscription_id: Uuid,
-    /// The cursor that the next event will have.
+    /// The cursor (delivery number) that the subscription's next event will have.
     pub next_cursor: u64,
     /// For each stream id or partition, the number of skipped trimmed events that no earlier frame has reported.
     pub counts: Vec<(Bytes, u64)>,

@@ -98,7 +98,8 @@ pub struct GroupInfo {
     pub id: Uuid,
     /// The lease duration (`LEASE`), in milliseconds.
     pub lease_ms: u64,
-    /// The number of failed tries after which a stream is parked (`TRIES`), or `None` for no limit.
+    /// The number of failed deliveries after which a stream is parked, that is, held back until `EGROUP RETRY`. It is
+    /// the `TRIES` option, and `None` means no limit.
     pub max_tries: Option<u32>,
     /// The group's filter, as arguments of `EGROUP CREATE`.
     pub filter: Vec<Bytes>,
@@ -106,7 +107,7 @@ pub struct GroupInfo {
     pub partitions: Vec<GroupPartition>,
 }
 
-/// The progress of a group in one partition.
+/// The progress of a consumer group in one partition.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct GroupPartition {
@@ -131,7 +132,7 @@ impl GroupInfo {
         self.partitions.iter().map(|it| it.lag).sum()
     }
 
-    /// The number of parked streams in all partitions.
+    /// Returns the total number of parked streams (streams held back after a failure) across all partitions.
     pub fn parked(&self) -> u64 {
         self.partitions.iter().map(|it| it.parked).sum()
     }
@@ -217,7 +218,8 @@ impl GroupPartition {
     }
 }
 
-/// One item of the reply of `EGROUP PARKED`, which is an array.
+/// A stream that a consumer group has parked (held back after a failure). `EGROUP PARKED` returns an array of these
+/// entries.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ParkedStream {

@@ -36,7 +36,7 @@ impl HelloReply {
         sink.bulk(database_id.to_string().as_bytes());
     }
 
-    /// Reads `database_id` from the reply. Older servers send none.
+    /// Decodes `database_id` from the `HELLO` reply. Returns `None` for older servers, which do not send that field.
     ///
     /// # Errors
     ///

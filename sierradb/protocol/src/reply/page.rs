@@ -1,4 +1,5 @@
-//! The entries that surround the events in the replies to `ESCAN`, `EPSCAN`, `EREAD` and `EALL`.
+//! Writes the paging fields, such as `has_more` and `cursor`, before and after the events in the replies to `ESCAN`,
+//! `EPSCAN`, `EREAD` and `EALL`.
 
 use bytes::Bytes;
 
@@ -38,7 +39,7 @@ pub enum PageHead<'a> {
 }
 
 impl PageHead<'_> {
-    /// Writes everything that precedes the events.
+    /// Writes the part of the reply that precedes the events, including the header of the event array.
     #[inline]
     pub fn write_start<S: Sink + ?Sized>(self, sink: &mut S, events: usize, trimmed: u64) {
         let entries = 2 + usize::from(trimmed > 0);
@@ -60,7 +61,7 @@ impl PageHead<'_> {
         sink.array(events);
     }
 
-    /// Writes everything that follows the events.
+    /// Writes the reply fields that follow the event array.
     #[inline]
     pub fn write_end<S: Sink + ?Sized>(self, sink: &mut S, trimmed: u64) {
         if let Self::Read { next, ahead, has_more } = self {

@@ -1,6 +1,7 @@
 //! The push frames of subscriptions.
 //!
-//! They are written with [`Sink::push`]. RESP2 has no push type, so there the encoder converts them.
+//! Frames are written with [`Sink::push`]. RESP2 has no push type, so on a RESP2 connection the encoder converts them
+//! to arrays.
 
 use bytes::Bytes;
 use uuid::Uuid;
@@ -38,7 +39,7 @@ pub enum Frame {
     Ahead {
         /// The subscription that the warning applies to.
         subscription_id: Uuid,
-        /// The cursor the next event will have.
+        /// The cursor (delivery number) that the subscription's next event will have.
         next_cursor: u64,
         /// For each stream or partition that has not reached its requested start position, the version or sequence of
         /// its next event.
@@ -50,7 +51,7 @@ pub enum Frame {
         end: FrameEnd,
         /// The subscription that ended.
         subscription_id: Uuid,
-        /// The cursor the next event would have had.
+        /// The cursor (delivery number) that the next event would have had if the subscription had continued.
         next_cursor: u64,
         /// The code of the error that ended the subscription.
         code: ErrorCode,
@@ -92,7 +93,7 @@ pub fn write_event_frame<'a, S: Sink + ?Sized>(
     event.write(None, sink);
 }
 
-/// Reads the tags of the event in a frame. A frame that is not a [`Frame::Event`] has none.
+/// Decodes the tags of the event in a push frame. Returns an empty list if the frame is not a [`Frame::Event`].
 ///
 /// # Errors
 ///

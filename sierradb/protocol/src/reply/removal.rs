@@ -113,7 +113,7 @@ impl RetentionEstimate {
     }
 }
 
-/// One item of the reply of `ERETAIN LIST`, which is an array.
+/// One retention rule in the reply to `ERETAIN LIST`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ListedRule {

@@ -1,7 +1,7 @@
-//! The reply to `ESCAN … FIELDS`, in which each event is a *row*: an array of the selected values.
+//! The reply to `ESCAN … FIELDS`, in which each event is a *row*: an array of the selected field values.
 //!
-//! A value has the same type as in the event map. The server writes a [`PageHead`](super::PageHead), and
-//! then each row with [`EventView::write`](super::EventView::write).
+//! Each value has the same RESP type as when the event is returned as a map. The server writes a
+//! [`PageHead`](super::PageHead), and then each row with [`EventView::write`](super::EventView::write).
 
 use bytes::Bytes;
 use uuid::Uuid;
@@ -51,7 +51,7 @@ pub struct RowBatch {
     pub has_more: bool,
     /// The number of trimmed events that the read skipped.
     pub trimmed: u64,
-    /// One row for each event, in the order of the scan.
+    /// The selected fields of each event, in scan order.
     pub rows: Vec<EventRow>,
 }
 

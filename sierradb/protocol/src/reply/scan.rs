@@ -13,7 +13,8 @@ pub struct EventBatch {
     pub events: Vec<Event>,
 }
 
-/// Writes the reply to a scan that starts beyond `end`, the version or sequence that the next event will have.
+/// Writes the empty reply to a scan that starts past the end of its stream or partition. `end` is the version or
+/// sequence that the next appended event will have, and is reported in the `ahead` field.
 pub fn write_scan_ahead<S: Sink + ?Sized>(sink: &mut S, end: u64) {
     sink.map(3);
     sink.word("has_more");
@@ -111,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn a_scan_past_the_end_is_an_empty_batch_with_an_ahead_entry() {
+    fn reply_to_a_scan_past_the_end_has_no_events_and_reports_the_end_position() {
         let value = Value::collect(|sink| write_scan_ahead(sink, 7));
         let empty = EventBatch { has_more: false, events: vec![] };
         assert_eq!(EventBatch::read(&value), Ok(empty.clone()));

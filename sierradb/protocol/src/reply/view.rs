@@ -11,7 +11,7 @@ use crate::value::Sink;
 pub struct EventView<'a, T> {
     /// The fields that every event has.
     pub fields: EventFields<'a>,
-    /// An iterator over the tags, which decodes them only if they are written.
+    /// An iterator over the event's tags. It is lazy, so the tags are decoded only if the reply includes them.
     pub tags: T,
     /// Whether `EERASE` has removed the payload, the metadata and the tags.
     pub is_erased: bool,

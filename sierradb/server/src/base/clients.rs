@@ -16,7 +16,8 @@ pub(crate) struct Clients {
     by_id: Mutex<BTreeMap<u64, Arc<Client>>>,
 }
 
-/// The shared state of one connection. Its task writes it, and `CLIENT` commands on any connection read it.
+/// The shared state of one client connection. The connection's own task updates it, and `CLIENT` commands on any
+/// connection read it.
 #[derive(Debug)]
 pub(crate) struct Client {
     /// The connection id, which a process never reuses.
@@ -47,11 +48,11 @@ pub(crate) struct Ends {
 /// The rarely changing attributes of a connection, such as its name and user.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Named {
-    /// Set by `CLIENT SETNAME`.
+    /// The connection name, set by `CLIENT SETNAME`.
     pub(crate) name: String,
-    /// Set by `CLIENT SETINFO`.
+    /// The name of the client library, set by `CLIENT SETINFO`.
     pub(crate) lib_name: String,
-    /// Set by `CLIENT SETINFO`.
+    /// The version of the client library, set by `CLIENT SETINFO`.
     pub(crate) lib_ver: String,
     /// The authenticated user; `default` before a login.
     pub(crate) user: String,
@@ -77,7 +78,7 @@ struct Gauges {
     queued: AtomicU64,
     sent_bytes: AtomicU64,
     received_bytes: AtomicU64,
-    /// Whether the connection holds an upload slot for a large request that it is receiving.
+    /// Whether the connection is receiving a large request, and so occupies one of the server's limited upload slots.
     is_uploading: AtomicBool,
     /// The client has closed its side of the connection.
     has_closed: AtomicBool,
@@ -208,13 +209,15 @@ impl Client {
         self.gauges.sent_bytes.load(Ordering::Relaxed)
     }
 
-    /// Records the total bytes read from the socket, and whether the connection holds an upload slot.
+    /// Records the total bytes read from the socket, and whether the connection has an upload slot (a permit to receive
+    /// a large request).
     pub(crate) fn received(&self, bytes: u64, is_uploading: bool) {
         self.gauges.received_bytes.store(bytes, Ordering::Relaxed);
         self.gauges.is_uploading.store(is_uploading, Ordering::Relaxed);
     }
 
-    /// Returns the total bytes read from the socket, if the connection holds an upload slot.
+    /// Returns the total bytes read from the socket, or `None` if the connection has no upload slot (a permit to
+    /// receive a large request).
     pub(crate) fn uploaded_bytes(&self) -> Option<u64> {
         let gauges = &self.gauges;
         let is_uploading = gauges.is_uploading.load(Ordering::Relaxed);
@@ -301,7 +304,8 @@ fn to_u64(len: usize) -> u64 {
     u64::try_from(len).unwrap_or(u64::MAX)
 }
 
-/// Locks `mutex`, ignoring poisoning. That is safe because each change is a single assignment.
+/// Locks `mutex`, ignoring poisoning. Every update under these locks is a single assignment, so a panic cannot leave
+/// the data half-updated.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

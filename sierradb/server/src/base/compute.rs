@@ -5,7 +5,8 @@ use std::future::Future;
 use sierradb_io::{Fut, Io, TaskName};
 use tokio::sync::oneshot;
 
-/// Runs `work`, which must yield regularly, and returns its result; see [`beside`](sierradb_io::Spawner::beside).
+/// Runs the future `work` on another thread and returns its result. The future must yield regularly; see
+/// [`beside`](sierradb_io::Spawner::beside).
 pub(crate) async fn beside<T: Send + 'static>(
     io: &Io,
     work: impl Future<Output = T> + Send + 'static,
@@ -25,8 +26,8 @@ pub(crate) async fn apart<T: Send + 'static>(
     told.await.expect("the work has ended, so it has told")
 }
 
-/// Runs `work` on a dedicated thread, where it may block on the disk. It completes even if the caller is cancelled.
-/// Returns `None` if the process is exiting.
+/// Runs `work` on a dedicated thread, where blocking disk I/O is allowed. The work runs to completion even if the
+/// caller is cancelled. Returns `None` if the process is exiting.
 pub(crate) async fn on_own_thread<T: Send + 'static>(
     io: &Io,
     role: &'static str,

@@ -12,7 +12,7 @@ use crate::base::limits::{
     FILTER_VALUE_OVERHEAD_BYTES, LARGE_FILTERS_MAX_BYTES, SMALL_FILTER_MAX_BYTES,
 };
 
-/// The memory that is left for large filters on this node, with one permit for each byte.
+/// A semaphore that tracks this node's remaining memory budget for large event filters, with one permit per byte.
 #[derive(Debug)]
 pub(crate) struct Filters(Arc<Semaphore>);
 

@@ -104,8 +104,8 @@ fn kib(status: &str, name: &str) -> u64 {
     number.and_then(|number| number.parse::<u64>().ok()).map_or(0, |kib| kib * 1024)
 }
 
-/// Returns user and system time from fields 14 and 15 of `stat`. Counting starts after field 2, the process name in
-/// parentheses.
+/// Returns the user and system CPU time, in clock ticks, from fields 14 and 15 of `/proc/self/stat`. Field 2, the
+/// process name, may contain spaces, so the fields are counted from its closing parenthesis.
 fn ticks(stat: &str) -> [u64; 2] {
     let behind = stat.rsplit_once(')').map_or("", |(_, behind)| behind);
     let field = |at: usize| {

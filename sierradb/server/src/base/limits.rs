@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-/// Maximum requests in flight per connection. At the limit, no more are read.
+/// Maximum requests in flight per connection. At the limit, the server stops reading requests from that connection.
 pub const MAX_REQUESTS_IN_FLIGHT: usize = 1_024;
 
 /// Maximum bytes of in-flight appends on the node. At the limit, no connection is read until some appends finish.
@@ -11,8 +11,8 @@ pub const MAX_APPEND_BYTES_IN_WORK: usize = 512 << 20;
 /// The smallest memory budget for in-flight appends that the simulator may choose.
 pub const APPENDS_LEAST_BYTES: u64 = 64 << 10;
 
-/// Commands queued in `MULTI` may use only `1 / QUEUED_PART` of the memory budget for in-flight appends. A client that
-/// never sends `EXEC` must not block other appends.
+/// Commands queued in `MULTI` may use only `1 / QUEUED_PART` of the memory budget for in-flight appends, so that a
+/// client that never sends `EXEC` cannot block other appends.
 pub const QUEUED_PART: usize = 4;
 
 /// The smallest memory budget for unsent replies that the simulator may choose.
@@ -25,19 +25,20 @@ pub const QUEUED_COMMAND_BYTES: usize = 128;
 /// number of permits (upload slots).
 pub const OWN_REQUEST_BYTES: usize = READ_AHEAD_BYTES;
 
-/// Maximum size of a medium request. Medium requests have their own pool of upload slots.
+/// Maximum size of a request that is classed as medium. Medium requests have a separate pool of upload slots (permits
+/// to receive a long request), so they do not wait for larger requests.
 pub const MEDIUM_REQUEST_BYTES: usize = 1 << 20;
 
-/// The number of medium requests that can be received concurrently. Each occupies an upload slot, and further requests
-/// wait for a free slot.
+/// The number of requests between `OWN_REQUEST_BYTES` and `MEDIUM_REQUEST_BYTES` in size that the server receives
+/// concurrently. Further requests of that size wait.
 pub const MEDIUM_REQUESTS: usize = 128;
 
 /// Total memory for receiving requests larger than `MEDIUM_REQUEST_BYTES`. Each such request is charged the maximum
 /// request size.
 pub const MAX_UPLOAD_BYTES: usize = 512 << 20;
 
-/// A client that stalls this long in the middle of a long request is disconnected if others are waiting for its upload
-/// slot.
+/// How long a client may stall while sending a long request. After that it is disconnected if other clients are waiting
+/// for an upload slot (a permit to receive a long request).
 pub const UPLOAD_PATIENCE: Duration = Duration::from_secs(10);
 
 /// The argument count above which a request is parsed on another thread. Parsing a shorter request takes less than a
@@ -57,7 +58,7 @@ pub const MAX_HELD_REPLY_BYTES: usize = 8 << 20;
 /// Maximum reads per connection that wait for the disk. A further request waits for one to finish.
 pub const MAX_ACTIVE_READS: usize = 16;
 
-/// Event bytes that a connection reads before it yields: about 0.1 ms of work.
+/// The bytes of event data that a connection reads before it yields to other tasks. This is about 0.1 ms of work.
 pub const MAX_TURN_READ_BYTES: usize = 32 << 10;
 
 /// A reply built directly from memory is cheaper than other reads, so its size is divided by this factor before it is
@@ -79,10 +80,11 @@ pub const MAX_RULES: usize = 512;
 /// Maximum length of an ACL rule, including any password in it.
 pub const MAX_RULE_BYTES: usize = 1_024;
 
-/// Maximum passwords per user. A login may compute one hash for each.
+/// Maximum passwords per user. This bounds the cost of a login, which may compute one hash per password.
 pub const MAX_PASSWORDS: usize = 8;
 
-/// Maximum stream patterns per user. Each stream of a request may be matched against all of them.
+/// Maximum stream patterns in one user's ACL rules. This bounds the cost of permission checks, which may match each
+/// stream of a request against every pattern.
 pub const MAX_STREAM_RULES: usize = 256;
 
 /// Maximum password length in a login. A longer password is rejected without being checked.
@@ -106,8 +108,8 @@ pub const FAILED_HASHES_KEPT: usize = 64;
 /// long.
 pub const CLOSED_LOGIN_PAUSE: Duration = Duration::from_secs(2);
 
-/// During `CLOSED_LOGIN_PAUSE`, a login on an open connection waits this long before its password is hashed, in case
-/// that client also disconnects.
+/// Within `CLOSED_LOGIN_PAUSE` after a failed password check, a login waits this long before its password is hashed.
+/// The wait lets the server notice a client that disconnects right after sending its login.
 pub const LOGIN_GRACE: Duration = Duration::from_millis(5);
 
 /// How long an ACL change waits for another server to release the lock on the users file. The change is then refused.
@@ -116,8 +118,8 @@ pub const USERS_LOCK_TIMEOUT: Duration = Duration::from_secs(10);
 /// The pause between attempts to lock the users file.
 pub const USERS_LOCK_PAUSE: Duration = Duration::from_millis(5);
 
-/// How long an ACL change retries if opening the users lock file fails with a permission error. The file's creator may
-/// not have set its permissions yet. The change is then refused.
+/// How long an ACL change retries if opening the users lock file fails with a permission error, before the change is
+/// refused. The error can be temporary, because the process that created the file may not have set its permissions yet.
 pub(crate) const USERS_LOCK_DENIED_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// The timeout for each of two phases of a change to the cluster's shared users: waiting for earlier changes on this
@@ -140,8 +142,8 @@ pub const USERS_STARTUP_PAUSE: Duration = Duration::from_millis(20);
 /// Maximum bytes of user definitions in one internal log record (note).
 pub const USERS_NOTE_MAX_BYTES: usize = 64 << 10;
 
-/// The number of incremental changes after which a full snapshot of the shared users is written to the log. If there
-/// are more users than this, the number of users is the threshold instead.
+/// The number of incremental changes after which a full snapshot of the cluster's shared users is written to the log.
+/// The actual threshold is this value or the number of users, whichever is larger.
 pub const USERS_CHANGES_PER_REPLACEMENT: u64 = 64;
 
 /// Maximum symbolic links to follow when resolving the path of the users file. A longer chain is rejected as a loop.
@@ -156,7 +158,8 @@ pub const DENIALS_GROUPED_MS: u64 = 60_000;
 /// The delay of the reply to the first wrong password. It doubles with each further failure.
 pub const LOGIN_DELAY_FIRST: Duration = Duration::from_millis(50);
 
-/// Maximum delay of the reply to a wrong password. Clients time out after about five seconds and would miss the error.
+/// Maximum delay of the reply to a wrong password. It is kept short because clients time out after about five seconds,
+/// and would then never see the error.
 pub const LOGIN_DELAY_MAX: Duration = Duration::from_secs(2);
 
 /// The login delay resets after this long without a wrong password.
@@ -171,11 +174,12 @@ pub const OP_LOG_MIN_BYTES: u64 = 1 << 20;
 /// The size of the ring buffer that records server events for debug bundles.
 pub const EVENT_RING_BYTES: u64 = 1 << 20;
 
-/// Maximum unwritten bytes of a debug ring, also capped at a quarter of its size. Further lines are dropped and
-/// counted.
+/// Maximum bytes that a debug log buffers in memory. The buffer is also limited to a quarter of the log's size. Lines
+/// that do not fit are dropped and counted.
 pub const DEBUG_PENDING_BYTES: usize = 4 << 20;
 
-/// How long lines of a debug ring are batched before a write. A crash can lose the lines of this period.
+/// How long a debug log collects lines before writing them to disk together. A crash can lose the lines collected in
+/// this period.
 pub const DEBUG_GATHER_TIME: Duration = Duration::from_millis(10);
 
 /// How long a starting server waits for a debug log file to open. After that it accepts clients anyway.
@@ -194,7 +198,8 @@ pub const OUTAGE_TOLD_AFTER: u32 = 5;
 /// A task that wakes up this late indicates that the whole runtime stalled.
 pub const STALL_MIN: Duration = Duration::from_millis(500);
 
-/// The wall clock counts as stepped if it diverges from the monotonic clock by this much between two samples.
+/// A wall clock jump is detected if the wall clock and the monotonic clock diverge by this much between two samples of
+/// the server's state.
 pub const CLOCK_STEP_MIN: Duration = Duration::from_secs(1);
 
 /// How long `debug-bundle` waits for each answer of a server.
@@ -203,8 +208,8 @@ pub const ASK_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum size of a reply that `debug-bundle` accepts.
 pub const ASK_REPLY_BYTES: usize = 16 << 20;
 
-/// The longest payload or metadata for which a debug bundle generates redaction filler in order to hash it. No valid
-/// request is longer.
+/// The maximum payload or metadata length for which a redacted debug bundle replaces the hash in the request log with
+/// the hash of the filler bytes. For a greater length, which no valid request has, the hash becomes null.
 pub const MAX_HASHED_BYTES: usize = 1 << 30;
 
 /// Compressed bytes of a debug bundle that are buffered before a write.
@@ -225,7 +230,8 @@ pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often the TLS files are checked for changes.
 pub const TLS_FILES_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Maximum subscriptions with lag metrics. A subscription that starts at the limit gets none.
+/// Maximum number of subscriptions for which lag metrics are tracked. A subscription that starts after the limit is
+/// reached has no lag metrics.
 pub const LAG_SUBSCRIPTIONS: usize = 1_000;
 
 /// The time limit for measuring subscription lags in one request. The remaining subscriptions are omitted.
@@ -246,10 +252,12 @@ pub const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// Idle seconds before the operating system sends TCP keepalive probes.
 pub const KEEP_ALIVE_SECS: u32 = 300;
 
-/// Batches that subscriptions read before they yield: a few milliseconds of work.
+/// The number of batches that all subscriptions of a node may read in total before they yield to other tasks. This is a
+/// few milliseconds of work.
 pub const SUBSCRIPTION_READS_PER_ROUND: usize = 4;
 
-/// Subscriptions of one connection that hold a batch in memory at a time; others wait their turn.
+/// Maximum subscriptions per connection that may have a batch of events in memory at the same time. Further
+/// subscriptions wait before reading.
 pub const SUBSCRIPTION_READERS: usize = 4;
 
 /// How long a connection stays open after a pub/sub channel has failed and sent its last message. Client libraries
@@ -259,7 +267,8 @@ pub const BROKEN_CHANNEL_PAUSE: Duration = Duration::from_secs(2);
 /// How long a closing connection keeps reading input, so that its final reply reaches the client.
 pub const LINGER_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Bytes that a connection reads ahead while a request waits for earlier ones.
+/// Maximum bytes that a connection reads ahead from its socket while the next request waits for earlier requests to
+/// finish.
 pub const READ_AHEAD_BYTES: usize = 64 << 10;
 
 /// Bytes that a connection receives before it yields: about a millisecond of parsing if the arguments are short.
@@ -272,13 +281,15 @@ pub const ROUNDS_PER_WAKE: usize = 32;
 /// appends can share the write.
 pub const GATHER_TURNS: usize = 16;
 
-/// Pending replies of this size are written at once, without waiting for more.
+/// Once a connection's pending replies reach this size, they are written immediately instead of being batched with
+/// later replies.
 pub const GATHER_REPLY_BYTES: usize = 8 << 10;
 
 /// Maximum corrupt ranges that `INFO` lists. Further ones are only counted.
 pub const INFO_DAMAGED_PLACES: usize = 16;
 
-/// Minimum events for a scan to run on another thread. A shorter scan takes less time than the handoff.
+/// The minimum number of events for which a scan runs on another thread. For a shorter scan, switching threads would
+/// take longer than the scan itself.
 pub const LONG_SCAN_EVENTS: u64 = 16;
 
 /// Maximum bytes preallocated for the reply to a scan. A longer reply grows incrementally.
@@ -314,7 +325,7 @@ pub const LIST_SCANNED_BYTES: usize = 256 << 20;
 /// Bytes that `import` reads at a time.
 pub const IMPORT_READ_BYTES: usize = 1 << 20;
 
-/// Bytes of a compressed file that are decompressed at a time. They expand at most a thousandfold.
+/// The bytes of a compressed file that are decompressed at a time. The output is at most about 1,000 times as large.
 pub const UNPACK_PIECE_BYTES: usize = 4 << 10;
 
 /// The size of the reusable output buffer for zstd decompression.
@@ -333,7 +344,8 @@ pub const IMPORT_BATCH_APPENDS: usize = 8_192;
 /// Maximum bytes in an `import` batch. At any time, one batch is in flight, one is queued and one is being read.
 pub const IMPORT_BATCH_BYTES: usize = 8 << 20;
 
-/// Maximum unacknowledged appends of `import`. A server reads at most 1,024 requests ahead.
+/// Maximum unacknowledged appends that `import` has in flight. It is just below the 1,024 requests that a server reads
+/// ahead per connection.
 pub const IMPORT_WINDOW: usize = 1_000;
 
 /// Maximum unacknowledged events of `import`, so that their replies fit in the server's output buffer even if `import`
@@ -343,34 +355,37 @@ pub const IMPORT_WINDOW_EVENTS: usize = 16_384;
 /// Maximum unacknowledged bytes of `import`, so that appends do not time out on a slow link.
 pub const IMPORT_WINDOW_BYTES: usize = 4 << 20;
 
-/// An ordered read fetches events from this many partitions at a time.
+/// The number of partitions from which `EALL ORDERED` fetches events concurrently.
 pub(crate) const ORDERED_READS_AT_ONCE: usize = 8;
 
-/// The number of events that an ordered read encodes between checks of whether to yield to other tasks.
+/// The number of events that `EALL ORDERED` encodes between checks of whether to yield to other tasks.
 pub(crate) const ORDERED_ENCODED_EVENTS: usize = 128;
 
 /// A filtered read searches for this many milliseconds, and then replies with the position that it has reached.
 pub(crate) const SEARCH_TIME_MS: u64 = 1_000;
 
-/// How long a blocking ordered read pauses after an attempt that made no progress although newer events exist. It
-/// prevents a busy loop while the order of those events is not final.
+/// How long a blocking `EALL ORDERED` pauses after an attempt that made no progress although newer events exist. The
+/// pause prevents a busy loop while the global order of those events is not final.
 pub(crate) const ORDERED_RETRY_PAUSE: Duration = Duration::from_millis(10);
 
 /// Maximum events that one step of an erasure, a trim or a retention rule examines. Larger operations use several
 /// steps.
 pub(crate) const REMOVAL_STEP_EVENTS: u64 = 1_024;
 
-/// Maximum event bytes that one removal step examines, unless its first event is larger.
+/// Maximum event bytes that one step of an erasure, a trim or a retention rule examines. A step always examines at
+/// least one event, however large.
 pub(crate) const REMOVAL_STEP_BYTES: usize = 1 << 20;
 
-/// The time limit for a removal step that looks up many events. It is well below the timeout of requests between nodes.
+/// The time limit for one step of an erasure or trim that looks up many events. It is well below the timeout of
+/// requests between nodes.
 pub(crate) const REMOVAL_STEP_TIME: Duration = Duration::from_millis(100);
 
-/// The pause before a removal step is retried. Retries end after the append timeout, and the command then fails with
-/// `CLUSTERDOWN`.
+/// The pause before a step of an erasure or trim is retried. Retries end after the append timeout, and the command then
+/// fails with `CLUSTERDOWN`.
 pub(crate) const REMOVAL_RETRY_PAUSE: Duration = Duration::from_millis(20);
 
-/// How often a node checks its feature flags, its clock, the grace period of trims, and its request log.
+/// The polling interval of the background tasks for trims and erasures. They check feature flags, sample the clock,
+/// advance the grace period of trims, and purge the request log.
 pub(crate) const REMOVAL_TICK: Duration = Duration::from_secs(1);
 
 /// The minimum interval of the background tasks for trims and retention, which run more often if `trim.grace_ms` is
@@ -380,8 +395,8 @@ pub(crate) const REMOVAL_INTERVAL_MIN: Duration = Duration::from_millis(100);
 /// The largest `trim.grace_ms`, which is ten years. A larger one is refused.
 pub(crate) const TRIM_GRACE_MAX_MS: u64 = 315_360_000_000;
 
-/// How many times per trim grace period a leader checks whether to save how much of that period has elapsed. The
-/// interval is clamped between `REMOVAL_INTERVAL_MIN` and `REMOVAL_TICK`.
+/// A bucket's leader periodically checks whether to record the elapsed grace time of trims. This is the number of
+/// checks per grace period. The resulting interval is clamped between `REMOVAL_INTERVAL_MIN` and `REMOVAL_TICK`.
 pub(crate) const GRACE_CHECKS: u32 = 32;
 
 /// How often a node fetches `trim.grace_ms` from the other nodes to compare it with its own setting. A trim can trigger
@@ -397,7 +412,8 @@ pub(crate) const REMOVAL_WARNINGS_MAX: usize = 1_024;
 /// The user name in the log record of an erasure or trim is truncated to this length.
 pub(crate) const AUDIT_USER_MAX_BYTES: usize = 255;
 
-/// While a leader has this many erased events that it has not overwritten, further erasures get `TRYAGAIN`.
+/// Maximum events that a bucket's leader has marked as erased but not yet overwritten on disk. At the limit, further
+/// erasures fail with `TRYAGAIN`.
 pub(crate) const UNREDACTED_MAX: u64 = 2_000_000;
 
 /// How long `EERASE` waits for all nodes to overwrite the erased content. Nodes that have not confirmed by then are
@@ -425,7 +441,8 @@ pub(crate) const AUDIT_REQUEST_MAX_BYTES: usize = 1_024;
 /// Maximum retention rules per database.
 pub(crate) const RETENTION_RULES_MAX: usize = 256;
 
-/// Maximum product of retention rules and partitions. It lowers the rule limit of a database with many partitions.
+/// Upper limit for the number of retention rules multiplied by the number of partitions. A database with many
+/// partitions therefore allows fewer than `RETENTION_RULES_MAX` rules.
 pub(crate) const RETENTION_CURSORS_MAX: usize = 1 << 18;
 
 /// Maximum attempts to change the retention rules when concurrent changes conflict. The request then fails with
@@ -439,32 +456,33 @@ pub(crate) const RETENTION_INTERVAL: Duration = Duration::from_secs(60);
 /// lookup times out, retention trims nothing.
 pub(crate) const RETENTION_LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How long one retention rule is applied to a bucket before the next rule gets its turn.
+/// The time slice for applying one retention rule to a bucket, after which the next rule is applied.
 pub(crate) const RETENTION_TURN: Duration = Duration::from_millis(250);
 
 /// After each batch of reads, retention pauses for at most this multiple of the time that the reads took.
 pub(crate) const RETENTION_PAUSE_FACTOR: u32 = 30;
 
-/// A retention rule aims to scan events this many times as fast as they are appended. After each turn in which it was
-/// slower, its pauses are halved.
+/// A retention rule aims to scan events this many times as fast as they are appended. After each time slice in which
+/// the scan misses that rate, the pauses between its batches are halved.
 pub(crate) const RETENTION_HEADROOM: u64 = 3;
 
 /// When a retention rule runs at full speed, without pauses, its batches are larger by this factor, so that it waits
 /// for fewer disk syncs.
 pub(crate) const RETENTION_STEP_GROWTH: usize = 8;
 
-/// A consumer group that prevents a retention rule from trimming is logged once the rule lags by this much.
+/// If a consumer group delays a retention rule's trims by at least this long, the group is reported in the server log.
 pub(crate) const RETENTION_HELD_LAG: Duration = Duration::from_secs(1);
 
-/// The shortest retention pause. Shorter ones accumulate until they reach it.
+/// The shortest pause between retention batches. Shorter pauses are postponed and added up until they reach this
+/// duration.
 pub(crate) const RETENTION_PAUSE_MIN: Duration = Duration::from_millis(1);
 
 /// The longest pause between retention batches. Pauses are proportional to a batch's duration, but a very slow batch
 /// has mostly waited for the disk or for other requests, and needs no longer pause.
 pub(crate) const RETENTION_PAUSE_MAX: Duration = Duration::from_millis(50);
 
-/// For a large retention batch, the longest pause is this duration times the number of events read, instead of
-/// `RETENTION_PAUSE_MAX`.
+/// The pause allowed per event read in a retention batch. The pause after a batch is limited to this duration times the
+/// number of events, or to `RETENTION_PAUSE_MAX` if that is longer.
 pub(crate) const RETENTION_PAUSE_MAX_PER_EVENT: Duration = Duration::from_micros(200);
 
 /// Maximum consumer groups that one bucket reports as preventing a retention rule from trimming. Further groups are
@@ -478,10 +496,11 @@ pub(crate) const CLOCK_JUMP_MIN: Duration = Duration::from_secs(1);
 /// Maximum consumer groups per database. At the limit, `EGROUP CREATE` is refused.
 pub(crate) const GROUPS_MAX: usize = 10_000;
 
-/// Maximum product of consumer groups and partitions. It lowers the group limit of a database with many partitions.
+/// Upper limit for the number of consumer groups multiplied by the number of partitions. A database with many
+/// partitions therefore allows fewer than `GROUPS_MAX` groups.
 pub(crate) const GROUP_CURSORS_MAX: usize = 1 << 20;
 
-/// The memory that one value of a filter takes besides its text.
+/// The estimated memory overhead of each name, prefix or tag in an event filter, in addition to its text.
 pub(crate) const FILTER_VALUE_OVERHEAD_BYTES: usize = 160;
 
 /// The memory budget for the filters of all consumer groups. An `EGROUP CREATE` that would exceed it is refused, but
@@ -522,8 +541,8 @@ pub(crate) const GROUP_BATCH_MAX_BYTES: usize = 1 << 20;
 /// limit. A record's last item may exceed the target.
 pub(crate) const PROGRESS_NOTE_BYTES: usize = 256 << 10;
 
-/// A full snapshot of a bucket's consumer group progress is saved once a new leader would have to replay more than `2 *
-/// snapshot items + PROGRESS_SPARE_ITEMS` items.
+/// Controls how often a full snapshot of a bucket's consumer group progress is saved. A snapshot is saved once the
+/// progress items that a new leader would have to replay exceed twice the items in a snapshot, plus this constant.
 pub(crate) const PROGRESS_SPARE_ITEMS: u64 = 1_024;
 
 /// If a consumer group's position advances only by skipping events that do not match its filter, the position is saved

@@ -24,7 +24,8 @@ pub(crate) struct Metrics {
     pub(crate) throttled: Counter,
     /// Connections closed because they did not read while memory was short.
     pub(crate) closed_slow: Counter,
-    /// Connections closed because they stalled in a long request while others waited for an upload slot.
+    /// The number of connections closed because they stalled while sending a long request, and other clients were
+    /// waiting to send theirs.
     pub(crate) closed_uploads: Counter,
     /// The number of requests currently blocked waiting for events.
     blocked: AtomicU64,
@@ -229,13 +230,13 @@ impl Metrics {
             .for_each(|(_, counter)| counter.add(requests));
     }
 
-    /// Error codes that were sent, and how often.
+    /// Returns each error code that has been sent to a client, with the number of times it was sent.
     pub(crate) fn errors(&self) -> impl Iterator<Item = (ErrorCode, u64)> + '_ {
         let numbered = ErrorCode::ALL.into_iter().zip(&self.errors);
         numbered.map(|(code, counter)| (code, counter.get())).filter(|(_, count)| *count > 0)
     }
 
-    /// Commands that were called or refused.
+    /// Returns the statistics of every command that has been run or rejected at least once.
     pub(crate) fn commands(&self) -> impl Iterator<Item = &CommandStats> {
         self.per_command.iter().filter(|stats| stats.calls.get() + stats.rejected.get() > 0)
     }
@@ -305,8 +306,9 @@ impl CommandStats {
         steps
     }
 
-    /// Returns a non-cumulative latency histogram with an exclusive upper bound at each power of two from 32 µs to 17
-    /// s, and a final unbounded step. The bounds are fixed, so that histograms of several servers can be summed.
+    /// Returns a non-cumulative latency histogram as `(exclusive upper bound, calls)`. The bounds are the powers of two
+    /// from 32 µs to about 17 s, followed by `None` for all slower calls. They are fixed, so that histograms of several
+    /// servers can be summed.
     #[cfg(feature = "http")]
     pub(crate) fn fixed_steps(&self) -> Vec<(Option<Duration>, u64)> {
         let (mut counts, mut taken) = (self.latency.iter().map(Counter::get), 0);

@@ -3,7 +3,7 @@
 /// The readiness failure message for a node that has a stuck replica, although the node can still forward appends.
 pub(crate) const STUCK_REPLICA: &str = "a replica on this node is stuck, because its disk is full or has failed; free disk space, or check the disk";
 
-/// Why a bucket has no leader although a majority of its voters is up.
+/// The message that explains why a bucket can have no leader although a majority of its voting nodes is up.
 pub(crate) const NO_ELECTED_LEADER: &str = "an election is in progress, replicas are suspended, or the other nodes refuse this one; check their logs";
 
 /// Maximum numbers that `numbered` prints. A longer list ends with "and N more".

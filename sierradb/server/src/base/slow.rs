@@ -55,14 +55,14 @@ pub(crate) struct Slow {
 #[derive(Debug, Default)]
 struct Inner {
     next_id: u64,
-    /// Newest first.
+    /// The entries of the slow log, newest first.
     requests: VecDeque<SlowRequest>,
-    /// Oldest first.
+    /// The latency spikes, oldest first.
     spikes: VecDeque<Spike>,
     worst_millis: u64,
 }
 
-/// What a request asked for, and how it ended.
+/// The command, stream and error code of a request, for its slow log entry.
 #[derive(Clone, Copy)]
 pub(crate) struct RequestSummary<'a> {
     pub(crate) command: &'static str,
@@ -114,7 +114,7 @@ impl Slow {
         }
     }
 
-    /// The newest requests, newest first.
+    /// Returns up to `count` of the most recent slow requests, newest first.
     pub(crate) fn requests(&self, count: usize) -> Vec<SlowRequest> {
         self.lock().requests.iter().take(count).cloned().collect()
     }

@@ -41,7 +41,7 @@ struct Handled {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Action {
-    /// The first such signal stops the server gracefully, and the second ends the process.
+    /// Shut down gracefully. A second stop signal exits the process immediately.
     Stop,
     Reload,
     Ignore,

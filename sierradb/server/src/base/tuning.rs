@@ -86,12 +86,12 @@ impl Tuning {
         limit > 0 && took_ns >= limit.saturating_mul(1_000_000)
     }
 
-    /// Entries that the slow log keeps.
+    /// Returns the maximum number of entries in the slow log.
     pub(crate) fn slowlog_len(&self) -> usize {
         usize::try_from(self.slowlog_len.load(Ordering::Relaxed)).unwrap_or(usize::MAX)
     }
 
-    /// Names and values, as CONFIG GET shows them.
+    /// Returns the name and current value of each runtime setting, as `CONFIG GET` shows them.
     pub(crate) fn settings(&self) -> [(&'static str, String); 5] {
         let values = [
             self.slower_than_us.load(Ordering::Relaxed).to_string(),
@@ -105,7 +105,8 @@ impl Tuning {
         named
     }
 
-    /// Applies a change. The caller must also pass a new log filter to the logger.
+    /// Applies a change to a setting. For `Change::Log` this only records the filter, so the caller must also pass it
+    /// to the logger.
     pub(crate) fn apply(&self, change: Change) {
         match change {
             Change::SlowerThan(limit) => self.slower_than_us.store(limit, Ordering::Relaxed),

@@ -180,7 +180,7 @@ impl Progress {
 
     pub(crate) fn line(&mut self, text: &str) {
         if self.is_terminal {
-            // A closed terminal must not abort the check.
+            // If the write fails because the terminal was closed, stop showing progress instead of failing the command.
             self.is_terminal = write!(std::io::stderr(), "\r\x1b[K{text}").is_ok();
         }
     }

@@ -26,7 +26,8 @@ pub(super) fn is_of_notes(lost: &LostPartition, partition_count: u16) -> bool {
     lost.partition_id >= partition_count
 }
 
-/// Returns the message for lost internal records (notes). It does not mention the id of their hidden partition.
+/// Returns the message that reports lost internal log records. The message omits the id of the hidden partition that
+/// stored them.
 pub(super) fn describe_lost_notes(lost: &LostPartition) -> String {
     format!(
         "{} internal records of the server are affected; such records hold changes of users, consumer groups and retention \

@@ -39,16 +39,17 @@ use crate::observe::reload::reload_on_request;
 use crate::run::run_and_tell;
 use crate::serve::shared::Shared;
 
-/// How many task polls a worker runs before it checks the global queue, which holds the tasks woken by a finished sync.
-/// A low value lets the next sync start while ready connections are being served, rather than afterwards.
+/// The number of tasks that a Tokio worker polls between checks of the global queue. Tasks woken by a finished disk
+/// sync wait in that queue, so a low value lets the next sync start while ready connections are being served, rather
+/// than afterwards.
 const TURNS_PER_LOOK_OUTSIDE: u32 = 4;
 
 /// Exit code for an invalid configuration under a service manager; the systemd unit does not restart after it. Without
 /// a service manager the code is 1, as for any other failed start.
 const WRONG_SETTINGS: u8 = 78;
 
-/// Transparent huge pages are disabled if the memory limit is below this size. The allocator fills them sparsely, which
-/// costs about 80 MB.
+/// Transparent huge pages are disabled if the memory limit is below this size, because the allocator leaves them partly
+/// empty, which wastes about 80 MB.
 #[cfg(target_os = "linux")]
 const HUGE_PAGES_MIN_BYTES: u64 = 1 << 30;
 
@@ -119,7 +120,8 @@ fn run_other(command: &Command) -> ExitCode {
             Command::Bench(args) => tool::run_bench(&io, args).await,
             Command::Ping(args) => tool::run_ping(&io, args).await,
             Command::Completions { shell } => {
-                // Generate into a buffer, because the generator panics on a broken pipe.
+                // Generate the script into a buffer first, because `clap_complete` panics if it writes to a closed
+                // pipe.
                 let mut script = Vec::new();
                 clap_complete::generate(*shell, &mut Flags::command(), "sierradb", &mut script);
                 std::io::stdout().write_all(&script).map(|()| 0)

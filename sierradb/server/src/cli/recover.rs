@@ -13,7 +13,7 @@ use sierradb_io::Io;
 use crate::cli::flags::RecoverArgs;
 use crate::cli::output::{DONE, SHOWN, fail};
 
-/// How often a long step prints its progress.
+/// The interval between progress lines while `recover` verifies or copies data.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Whether to exit or recover after the report has been printed.
@@ -126,7 +126,7 @@ fn progress(io: &Io, step: &'static str) -> impl FnMut(RecoveryProgress) + Send 
         let now = io.clock().now();
         if now >= due {
             due = now + PROGRESS_INTERVAL;
-            // A closed terminal must not abort the recovery.
+            // Ignore a failed write, so that a closed terminal does not abort the recovery.
             writeln!(
                 std::io::stderr(),
                 "{step}: {}",

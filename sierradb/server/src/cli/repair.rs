@@ -66,8 +66,8 @@ impl From<RepairError> for Stopped {
 }
 
 async fn repair_log(io: &Io, dir: &Path, args: &RepairArgs, bucket: u16) -> Result<u8, Stopped> {
-    // Check the data directory's cluster membership first. The bucket's own files are not enough: if its state file is
-    // lost, it looks unreplicated.
+    // Use the data directory's cluster membership to decide whether the bucket is replicated. The bucket's own files
+    // are not enough, because a bucket that has lost its state file looks unreplicated.
     let is_replicated = Node::belonging(io, dir).await.ok().flatten().is_some_and(|known| {
         known.has_peers && known.charter.is_some_and(|charter| charter.factor > 1)
     });
@@ -97,7 +97,8 @@ async fn repair_log(io: &Io, dir: &Path, args: &RepairArgs, bucket: u16) -> Resu
     }
     let loss = match find_tail_loss(io, dir, bucket).await {
         Err(sound @ RepairError::LogSound { .. }) => {
-            // The tail is sound, but startup does not read the whole log. Scan the rest for corruption.
+            // The part of the log that startup reads is intact. Scan the rest of the log, which may still contain
+            // corruption.
             let holes = find_holes(io, dir, bucket).await?;
             show_holes(&holes, visible)?;
             if holes.hole_count == 0 {
@@ -158,7 +159,7 @@ fn show_remaining(hole: Option<&Hole>) -> std::io::Result<()> {
     )
 }
 
-/// Prints what `--accept-hole` keeps and loses.
+/// Prints which events a repair with `--accept-hole` keeps, and which data is lost.
 fn show_hole_loss(loss: &HoleLoss, partition_count: u16) -> std::io::Result<()> {
     let mut out = std::io::stdout().lock();
     let HoleLoss { bucket_id, segment, offset, cause, kept_events, .. } = loss;

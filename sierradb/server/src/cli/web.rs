@@ -65,7 +65,7 @@ pub struct ConsoleArgs {
     pub server: ServerArgs,
 }
 
-/// The console's port, with the runtime that will serve it.
+/// The web console's listening socket, with the Tokio runtime that will serve it.
 pub(super) struct Port {
     listener: Box<dyn Listener>,
     io: Io,

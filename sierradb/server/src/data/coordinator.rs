@@ -1,7 +1,9 @@
-//! Runs the requests of services on the leader of a bucket, or on other nodes.
+//! Routes the requests of internal services, such as consumer groups and erasure, to the leader of a bucket or to other
+//! nodes.
 //!
-//! The first byte of a request names the service that answers it, and the rest is postcard. Each service defines its own
-//! requests and replies. A single-node server leads all buckets, so a service uses the same code with and without a cluster.
+//! The first byte of a request identifies the service, and the rest is encoded with `postcard`. Each service defines
+//! its own requests and replies. A single-node server leads all buckets, so a service uses the same code with and
+//! without a cluster.
 
 use std::time::Duration;
 
@@ -23,7 +25,8 @@ pub(crate) const REFRESH_USERS: u8 = 3;
 /// The service id (first byte) of inter-node requests about erasure, trims and retention.
 pub(crate) const REMOVAL: u8 = 1;
 
-/// The service id (first byte) of the request for a node's `trim.grace_ms`. Release 0.6.0 sends an empty reply.
+/// The service id (first byte) of the inter-node request for a node's `trim.grace_ms`. Nodes on release 0.6.0 do not
+/// support this request, and send an empty reply.
 pub(crate) const GRACE: u8 = 2;
 
 /// An optional trailing field of an inter-node message. Older releases ignore it, and in their messages it decodes as
@@ -49,7 +52,7 @@ pub(crate) struct RetryPolicy {
     pub(crate) tries_at_shutdown: bool,
 }
 
-/// The reason why one attempt failed.
+/// The reason why one attempt to run a request on a bucket's leader failed.
 pub(crate) enum Failure {
     /// The node does not lead the bucket, or has not replied. The attempt may have taken effect.
     NoLeader,
@@ -142,7 +145,8 @@ impl Coordinator {
     }
 }
 
-/// This node's leadership of a bucket in one term. The node may have been deposed without knowing, but then its appends fail.
+/// This node's leadership of a bucket in one Raft term. The node may have lost the leadership without knowing it, in
+/// which case appends through this value fail.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Leadership {
     bucket_id: u16,
@@ -188,7 +192,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_added_field_is_backward_and_forward_compatible() {
+    fn optional_trailing_message_field_is_backward_and_forward_compatible() {
         let [old, new] =
             [postcard::to_allocvec(&7_u64), postcard::to_allocvec(&(7_u64, Added(Some(9_u64))))]
                 .map(Result::unwrap);

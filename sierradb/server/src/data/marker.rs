@@ -17,8 +17,8 @@ pub(crate) struct Marker {
     text: &'static str,
 }
 
-/// Marks that the server requires a login. Without it, a server that has lost its users would look like an
-/// intentionally open one at startup.
+/// The marker file which records that the server requires a login. Without this file, startup could not distinguish a
+/// server that has lost its users from one that is intentionally open.
 pub(crate) const REQUIRED: Marker = Marker {
     name: "users.required",
     text: "This server requires a login. While this file exists, the server refuses to start if losing its users would give everyone access.\n",
@@ -55,7 +55,8 @@ impl Marker {
     }
 }
 
-/// Marks the database as new if no server has used its directory yet. Call this before the node key is created.
+/// Creates the `users.new` marker file if no server has used the data directory yet. Call this before the node key is
+/// created, because an existing key shows that the directory has been used.
 ///
 /// # Errors
 /// Fails on a disk error.

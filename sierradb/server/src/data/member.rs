@@ -73,7 +73,8 @@ pub(crate) async fn start(
     }
     let started = loop {
         match start_on(io, config, &mut cluster, &port, client_port).await {
-            // The member that this directory was to replace has been removed, so retry as a new node.
+            // This node was going to replace a member that has since been removed from the cluster, so retry joining as
+            // a new node.
             Err(StartError::Join(JoinError::NoPlace { .. }))
                 if cluster.join.is_some() && cluster.index.is_none() =>
             {
@@ -177,7 +178,8 @@ fn take_sizes(config: &mut Config, charter: &Charter) {
 }
 
 fn with_sizes(options: &DatabaseOptions, charter: &Charter) -> DatabaseOptions {
-    // This node must be able to store any transaction that the other nodes accept.
+    // Use the larger of the local and the cluster's transaction size limits, because this node must be able to store
+    // any transaction that the other nodes accept.
     let most = options.max_transaction_bytes.unwrap_or(0).max(charter.max_transaction_bytes);
     DatabaseOptions {
         partition_count: charter.partition_count,

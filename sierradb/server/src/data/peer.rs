@@ -48,7 +48,8 @@ pub(crate) enum PeerError {
 }
 
 impl PeerError {
-    /// Returns whether the request timed out, in which case a tool should not wait another [`REPLY_TIMEOUT`].
+    /// Returns whether the request timed out. A subcommand should not retry such a request, because it has already
+    /// waited for [`REPLY_TIMEOUT`].
     pub(crate) fn is_silence(&self) -> bool {
         matches!(self, Self::Silent { .. })
     }
@@ -217,7 +218,8 @@ impl Peer {
             match self.stream.read_buf(&mut self.replies).await {
                 Ok(0) => return Err(self.broken("the server closed it")),
                 Ok(_) => {}
-                // A server's rejection of the client certificate arrives only after the handshake.
+                // A TLS error can still occur here, because the server's rejection of the client certificate arrives
+                // only after the client has finished its handshake.
                 Err(error) if is_of_tls(&error) => {
                     return Err(PeerError::Tls {
                         address: self.address.clone(),

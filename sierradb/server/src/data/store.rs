@@ -154,7 +154,8 @@ impl Store {
         }
     }
 
-    /// Reads a stream. The cluster future is boxed so that it does not enlarge the future of every single-node scan.
+    /// Passes a range of a stream's events to `visitor`. The future for a cluster read is boxed, so that it does not
+    /// enlarge the future of every single-node scan.
     pub(crate) async fn visit_stream(
         &self,
         partition: PartitionId,
@@ -255,8 +256,8 @@ impl Store {
         }
     }
 
-    /// Returns the horizon for an ordered read: the point up to which the order across partitions is final. It covers
-    /// the newest committed event.
+    /// Returns the horizon for `EALL ORDERED`: the point up to which the order of events across partitions is final.
+    /// The horizon includes the newest committed event.
     pub(crate) async fn horizon(&self) -> Result<Horizon, Refusal> {
         let Some(node) = &self.node else {
             return self.database.horizon().await.map_err(errors::of_read);
@@ -292,7 +293,8 @@ impl Store {
         notes.map_err(errors::of_read)
     }
 
-    /// Reads events that lie within a [`Horizon`], with their append times.
+    /// Reads a range of a partition's events together with their append times. The range must lie within a [`Horizon`],
+    /// the point up to which the global event order is final.
     pub(crate) async fn read_timed(
         &self,
         partition: PartitionId,
@@ -312,7 +314,8 @@ impl Store {
         })
     }
 
-    /// Whether events may have been trimmed, which leaves gaps in the positions.
+    /// Returns whether any events may have been trimmed, in which case reads can find gaps in stream versions and
+    /// partition sequences.
     pub(crate) fn may_have_trims(&self) -> bool {
         self.has_feature(Feature::Trim)
     }

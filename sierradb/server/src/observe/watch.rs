@@ -104,7 +104,8 @@ impl Seen {
     }
 }
 
-/// Detects lasting append outages in a cluster. Disk errors are logged elsewhere, but a missing leader is not.
+/// Detects when a cluster's buckets refuse appends for a prolonged time, so that the outage can be logged. Without
+/// this, an outage caused by a missing leader would not appear in the log, unlike one caused by a disk error.
 #[derive(Default)]
 struct Outage {
     /// The number of consecutive samples in which some bucket refused appends.

@@ -22,13 +22,14 @@ pub(crate) struct Ahead {
 }
 
 impl Ahead {
-    /// Returns the `(name, end)` pairs that replies and frames report.
+    /// Returns the name and end position of each stream or partition, as listed in the `ahead` reply field and push
+    /// frame.
     pub(crate) fn told(ahead: &[Self]) -> impl ExactSizeIterator<Item = (Bytes, u64)> {
         ahead.iter().map(|it| (it.name.clone(), it.end))
     }
 }
 
-/// Returns the name that identifies a source in `FROM MAP`.
+/// Returns the stream id or partition number of `source`, as a client writes it in `FROM MAP`.
 pub(crate) fn name(source: &Source) -> Bytes {
     match &source.subject {
         Subject::Stream(stream_id) => stream_id.to_bytes(),
@@ -36,7 +37,8 @@ pub(crate) fn name(source: &Source) -> Bytes {
     }
 }
 
-/// Returns the sources whose position is beyond their end. Sources whose lookup fails are omitted.
+/// Returns the streams or partitions in `sources` whose requested position is beyond their end. A source is omitted if
+/// looking up its end fails.
 pub(crate) async fn find<'a>(
     database: &Store,
     sources: impl Iterator<Item = &'a Source>,

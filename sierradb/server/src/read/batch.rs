@@ -90,7 +90,7 @@ pub(crate) async fn search_partition(
     Ok(matches)
 }
 
-/// Reads the next events of a source, up to the watermark that this node knows.
+/// Reads the next events of a stream or partition, up to the last event that this node knows to be committed.
 pub(crate) async fn read_on(
     database: &Store,
     source: &Source,

@@ -8,7 +8,7 @@ use sierradb_protocol::{Cursor, CursorFault, PartitionId, Refusal};
 use super::ahead::{self, Ahead};
 use super::plan::Reader;
 
-/// Returns a source for each partition, positioned at `cursor`.
+/// Returns one read source per partition, each starting at the sequence that `cursor` stores for that partition.
 pub(super) async fn sources_at(reader: &Reader, cursor: &Cursor) -> Result<Sources, Refusal> {
     let count = reader.database.partition_count();
     let next = match cursor.positions(reader.database.identity(), count) {

@@ -25,7 +25,8 @@ struct Listing<'a> {
     scanned_bytes: usize,
     /// The partition at which the page stopped early, if any.
     stopped_at: Option<usize>,
-    /// Deliberate bug: streams that do not fit in this page are skipped instead of left for the next one.
+    /// Enables a deliberate bug for the simulator to detect: streams that do not fit in this page are skipped instead
+    /// of being left for the next page.
     passes_over: MutantFlag,
 }
 

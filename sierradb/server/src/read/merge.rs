@@ -13,12 +13,13 @@ use sierradb_protocol::PartitionId;
 
 use crate::base::limits::SUBSCRIPTION_BATCH_EVENTS;
 
-/// The state of one ordered read.
+/// The state of one `EALL ORDERED` read, which merges the events of all partitions by append time.
 pub(super) struct Merge {
     /// Events appended after this time are left for a later read.
     horizon_ns: u64,
     partitions: Vec<Partition>,
-    /// The append time of the next event, for each partition in which it is known and within the horizon.
+    /// A min-heap of `(append time, partition id)` for the next event of each partition. A partition is absent if its
+    /// next event is not known yet or was appended after `horizon_ns`.
     heads: BinaryHeap<Reverse<(u64, u16)>>,
     /// The partitions that must be read before another event can be returned.
     unread: Vec<u16>,
@@ -78,7 +79,8 @@ impl Merge {
         }
     }
 
-    /// Takes the next step of a read that wants up to `wanted` more events.
+    /// Returns the next event in merged order, the partition reads that are required first, or `Step::End`. `wanted` is
+    /// the number of events that the caller still wants, and determines the size of the reads.
     pub(super) fn step(&mut self, wanted: usize) -> Step {
         if !self.unread.is_empty() {
             // Read slightly more than an equal share of `wanted` from each partition, so that most partitions need no
@@ -106,13 +108,15 @@ impl Merge {
     fn plan_read(&mut self, id: u16, count: usize, wanted: usize) -> (PartitionId, ReadRange) {
         let max_bytes = self.share_bytes;
         let partition = self.partition(id);
-        // Double the read size each time: a partition that needs another read contributes more events than average.
+        // Double the read size each time, because a partition that has to be read again is supplying more than an
+        // average share of the merged events.
         partition.asked = count.max(2 * partition.asked).min(wanted).min(SUBSCRIPTION_BATCH_EVENTS);
         let range = ReadRange::from(partition.next, partition.asked);
         (PartitionId::new(id), ReadRange { end: partition.end - 1, max_bytes, ..range })
     }
 
-    /// Adds the result of a read that has examined all events before `read_to`.
+    /// Adds the `events` that the caller has read from `partition`. `read_to` is the first sequence that the read did
+    /// not examine.
     pub(super) fn add(&mut self, partition: PartitionId, events: Vec<TimedEvent>, read_to: u64) {
         let (id, share_bytes) = (partition.get(), self.share_bytes);
         let partition = self.partition(id);
@@ -142,8 +146,8 @@ impl Merge {
         self.partitions.get_mut(usize::from(id)).expect("the ids come from this list")
     }
 
-    /// Rewinds the position of `event`, which `step` returned last, so that the next page starts with it. Do not call
-    /// `step` afterwards.
+    /// Puts back `event`, the last event that `step` returned, so that the next page starts with it. Do not call `step`
+    /// afterwards.
     pub(super) fn take_back(&mut self, event: &EventRecord) {
         self.partition(event.partition_id.get()).next = event.partition_sequence;
     }

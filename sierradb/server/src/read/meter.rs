@@ -1,7 +1,8 @@
 //! Accounts for the memory of a reply while it is built.
 //!
 //! A long reply leases memory in steps from the server-wide output budget. If the budget is exhausted, the data read so
-//! far is dropped and the rest is only measured. The caller can then retry the read with that much memory.
+//! far is dropped, and the read continues only to measure the size of the full reply. The caller can then lease that
+//! amount and retry the read.
 
 use sierradb_net::limits::{OUTPUT_GROWTH, OWN_OUTPUT_BYTES};
 use sierradb_net::{OutputBudget, OutputLease};
@@ -13,8 +14,8 @@ pub(crate) struct Meter {
     allowed: usize,
     /// The largest size that the reply has asked for.
     pub(crate) needed: usize,
-    /// Whether this is a retried read that has already waited for its memory. It may exceed the leased amount, because
-    /// the reply grows only by the few events that were appended during the wait.
+    /// Whether this is a retried read that has already waited for its memory. Such a read may exceed its lease, because
+    /// its reply can only have grown by the few events that were appended during the wait.
     has_waited: bool,
     is_short: bool,
 }

@@ -228,7 +228,7 @@ fn commands_have_their_documented_arity() {
 }
 
 #[test]
-fn only_listed_commands_run_before_login_or_in_subscriber_mode() {
+fn commands_allowed_before_login_and_in_subscriber_mode_match_the_expected_lists() {
     let names = |which: fn(&crate::command::Spec) -> bool| -> Vec<&str> {
         let specs = crate::command::table::COMMANDS.iter();
         specs.filter(|spec| which(spec)).map(|spec| spec.name).collect()

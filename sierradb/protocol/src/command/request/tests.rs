@@ -96,7 +96,7 @@ fn any_word() -> impl Strategy<Value = Bytes> {
 }
 
 #[test]
-fn newer_commands_round_trip_but_are_rejected_by_the_base_command_parser() {
+fn requests_outside_the_frozen_command_enum_round_trip_only_as_any_command() {
     use crate::command::Entry;
     use crate::command::test_support::{KEY, parsed_any, words};
 

@@ -39,8 +39,8 @@ fn environment() -> Result<Vec<(String, String)>, ConfigError> {
     texts.collect()
 }
 
-/// Returns whether log lines need timestamps. They are left out if stdout is the systemd journal, which timestamps
-/// lines itself. In that case `JOURNAL_STREAM` contains stdout's device and inode.
+/// Returns whether log lines need timestamps. Timestamps are omitted if stdout is the systemd journal, which adds its
+/// own. The journal is detected by comparing `JOURNAL_STREAM` with stdout's device and inode.
 pub fn log_times() -> Times {
     let stream = std::env::var("JOURNAL_STREAM").unwrap_or_default();
     let stdout = std::io::stdout().as_fd().try_clone_to_owned().map(File::from);

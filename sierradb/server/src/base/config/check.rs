@@ -20,7 +20,7 @@ use sierradb_protocol::KeyRule;
 /// The minimum length of the cluster secret. Anyone who can reach a node could brute-force a short one offline.
 const CLUSTER_SECRET_MIN_BYTES: usize = 16;
 
-/// The value of `cluster.previous_secret` for a cluster that had no secret.
+/// The special value of `cluster.previous_secret` which means that the cluster previously had no secret.
 const NO_SECRET: &str = "none";
 
 /// The validated configuration of a server.
@@ -54,7 +54,7 @@ pub struct Config {
     pub stream_bytes: u64,
     /// The interval within which the background scrub verifies all stored data once. Zero disables scrubbing.
     pub scrub_interval: Duration,
-    /// The maximum read rate of the scrub.
+    /// The maximum read rate of the scrub (the background checksum scan of stored data).
     pub scrub_bytes_per_second: u64,
     /// The time for which a trim can be undone.
     pub trim_grace: Duration,
@@ -62,7 +62,8 @@ pub struct Config {
     pub cluster: Option<ClusterConfig>,
     /// Threads for reads that miss the page cache.
     pub read_threads: usize,
-    /// The number of threads that serve connections. If there is only one, it also writes and syncs between requests.
+    /// The number of threads that serve connections. If there is only one, that thread also writes and syncs the logs
+    /// between requests.
     pub serve_threads: usize,
     /// The process's limit on open file descriptors.
     pub open_files: u64,
@@ -145,7 +146,8 @@ pub struct ClusterConfig {
 pub enum LooksAround {
     /// Discovery is off.
     No,
-    /// Discover nodes only on this machine. Used if neither `network.mdns` nor `cluster.name` is set.
+    /// Discover nodes only on this machine. This scope applies when mDNS is on by default, that is, when neither
+    /// `network.mdns` nor `cluster.name` is set.
     Here,
     /// Discover nodes on the whole local network.
     Everywhere,
@@ -269,8 +271,8 @@ pub struct Machine {
     pub memory_bytes: Option<u64>,
 }
 
-/// With at most this many cores, one thread handles both clients and disk by default, because more threads would only
-/// contend.
+/// On a machine with at most this many cores, the server defaults to a single thread for both clients and disk I/O,
+/// because more threads would only compete for the cores.
 const ONE_THREAD_CORES: u64 = 2;
 
 /// The number of file descriptors reserved for building indexes and replacing state files. New segments have a separate
@@ -280,8 +282,8 @@ const FILES_KEPT: u64 = 16;
 /// The default of `append.max_transaction_bytes`. A quarter of the segment size is used instead if that is smaller.
 const DEFAULT_MAX_TRANSACTION_BYTES: u64 = 16_777_216;
 
-/// The maximum transaction size in a cluster. A transaction and the message that carries it must fit in one frame
-/// between nodes.
+/// The maximum transaction size in a cluster. The message that carries a transaction between nodes must fit in one
+/// network frame.
 const MOST_BETWEEN_NODES: u64 = 64 << 20;
 const _: () = assert!(MOST_BETWEEN_NODES + (8 << 20) < MAX_LINK_FRAME_BYTES as u64);
 
@@ -417,7 +419,8 @@ fn check_nodes(
                 .to_owned(),
         );
     }
-    // A joining node without an index is assigned one. Defaulting to 0 would make it ask to replace the first node.
+    // Default the index to 0 only if the node is not joining. The cluster assigns an index to a joining node, and would
+    // treat index 0 as a request to replace the first node.
     if join.is_none() {
         settings.default("node.index", Value::Number(0));
     }
@@ -499,8 +502,8 @@ fn is_client_address(address: &str) -> bool {
     !address.starts_with('/') && split_address(address).is_some_and(|(_, port)| port != 0)
 }
 
-/// Checks that cluster networking is enabled on a fixed port. In a cluster that grows by joining, nodes reconnect to
-/// each other at the last known address.
+/// Checks that cluster networking is enabled and uses a fixed port. Joining requires a fixed port, because nodes
+/// reconnect to each other at their last known addresses.
 fn check_reachable(key: &str, listen: SocketAddr, settings: &Settings) -> Result<(), ConfigError> {
     if !settings.switch("network.cluster_enabled") {
         return fail(format!("{key} requires network.cluster_enabled = true"));
@@ -568,8 +571,8 @@ fn check_sizes(
 fn check_key_rule(settings: &Settings) -> Result<KeyRule, ConfigError> {
     let name = settings.text("partition.key_rule");
     let rule = name.as_deref().and_then(KeyRule::named).unwrap_or_default();
-    // The `braces` rule is stored as an internal record (a note). Each bucket needs one extra partition id for its
-    // notes, and all ids must fit in a `u16`.
+    // The `braces` key rule is saved as an internal log record. Each bucket stores such records in an extra, hidden
+    // partition, and all partition ids must fit in a `u16`.
     let count = settings.number("partition.count") + settings.number("bucket.count");
     if rule == KeyRule::Braces && u16::try_from(count).is_err() {
         return fail(format!(

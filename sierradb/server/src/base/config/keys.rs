@@ -305,7 +305,7 @@ pub fn is_compatibility(name: &str) -> bool {
     COMPATIBILITY_KEYS.contains(&name)
 }
 
-/// Returns whether `section` is the first part of any dotted key name, as `network` is.
+/// Returns whether `section` is the part before the dot in any key name, such as `network` in `network.client_address`.
 pub fn is_section(section: &str) -> bool {
     let names = KEYS.iter().map(|key| key.name).chain(COMPATIBILITY_KEYS.iter().copied());
     names.filter_map(|name| name.split_once('.')).any(|(first, _)| first == section)

@@ -13,10 +13,11 @@ use crate::base::config::value::{self, Origin, Setting, Value};
 
 const BYTE_ORDER_MARK: char = '\u{feff}';
 
-/// Keys whose values have surrounding whitespace removed, in addition to the address keys.
+/// The settings whose values have surrounding whitespace removed. Settings whose names end in `address` are trimmed
+/// too.
 const TRIMMED: [&str; 3] = ["cluster.join", "cluster.join_user", "log"];
 
-/// Why a configuration was refused. The message is the `<text>` of `config error: <text>`.
+/// The reason why a configuration was rejected. The server prints the message after the prefix `config error: `.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct ConfigError(pub String);
@@ -60,7 +61,7 @@ pub struct Sources {
     pub file: Option<ConfigFile>,
     /// The environment: names and values. Only names that begin with `SIERRA_` matter.
     pub environment: Vec<(String, String)>,
-    /// Flags given: flag name, key name, value as written.
+    /// The command-line flags that were given, each as (flag name, setting key, unparsed value).
     pub flags: Vec<(&'static str, &'static str, String)>,
 }
 
@@ -114,7 +115,7 @@ pub fn load(sources: &Sources) -> Result<Loaded, ConfigError> {
         .into_iter()
         .find_map(|layer| layer.get("node.index"))
         .map(|setting| setting.value.clone());
-    // A single `[[nodes]]` entry must describe this node, so it needs no index.
+    // If the file has only one `[[nodes]]` entry, that entry applies to this node even if `node.index` is not set.
     let own_index = own_index.or((nodes.len() == 1).then_some(Value::Number(0)));
     if let Some(Value::Number(index)) = own_index
         && let Some(entry) = usize::try_from(index).ok().and_then(|at| nodes.get(at))
@@ -135,8 +136,9 @@ pub(super) fn how_to_fill(name: &str) -> &'static str {
     }
 }
 
-/// Trims whitespace around values where it cannot be significant, and warns about it elsewhere. Trimming a path,
-/// password or cluster name would change the meaning of existing configurations.
+/// Removes surrounding whitespace from settings in which it has no meaning, such as addresses. Other text settings only
+/// get a warning, because trimming a path, password or cluster name would change the meaning of existing
+/// configurations.
 fn trim_texts(loaded: &mut Loaded) {
     for (name, Setting { value, origin }) in &mut loaded.settings {
         let Value::Text(text) = value else { continue };
@@ -256,8 +258,9 @@ fn load_environment(
         }
         let Some(key) = keys::find(&name) else {
             let section = rest.split(['_', '.']).next().unwrap_or_default();
-            // Unknown `SIERRA_MEMORY_*` variables only cause a warning. Releases without the `memory` section ignore
-            // them, so existing deployments may set one, such as `SIERRA_MEMORY_LIMIT`.
+            // An unknown `SIERRA_MEMORY_*` variable causes a warning instead of an error. Older releases have no
+            // `memory` section and ignore such variables, so an existing deployment may set, for example,
+            // `SIERRA_MEMORY_LIMIT`.
             if keys::is_section(section) && section != "memory" && !is_service_link(&rest) {
                 return Err(unknown(&name, &format!("the environment ({variable})")));
             }

@@ -12,9 +12,11 @@ use crate::base::limits::OUTPUT_MIN_BYTES;
 
 const LIMIT: &str = "memory.limit_bytes";
 
-/// The memory limit at which the caches reach their full default sizes. Below it, the defaults shrink in proportion.
-/// Not counting the stream cache, they add up to 36 % of this amount, which leaves memory for the indexes of unsealed
-/// segments, requests in flight and the allocator.
+/// The memory limit at which the caches reach their full default sizes. With a lower limit, the default sizes shrink in
+/// proportion.
+///
+/// Excluding the stream cache, the default sizes add up to 36 % of this limit. That leaves memory for the indexes of
+/// unsealed segments, requests in flight and the allocator.
 const FULL_DEFAULTS_BYTES: u64 = 2 << 30;
 
 const STREAMS: &str = "cache.stream_bytes";
@@ -95,7 +97,8 @@ fn cgroup_limit(mount: &str, groups: &str, read: &dyn Fn(&Path) -> Option<String
         let (controllers, path) = line.split_once(':')?.1.split_once(':')?;
         (if is_v2 { controllers.is_empty() } else { has_memory(controllers) }).then_some(path)
     })?;
-    // A container mounts only its own part of the hierarchy, but its cgroup path may be relative to the host's root.
+    // Strip the mount's root from the cgroup path. In a container, the path may start at the host's root, although only
+    // the container's own subtree is mounted.
     let own = mount_point.join(Path::new(group).strip_prefix(root).unwrap_or(Path::new("")));
     // With cgroup v1, `memory.stat` also reflects the limits of parent cgroups that a container cannot see.
     let files = match is_v2 {

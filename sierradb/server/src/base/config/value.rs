@@ -115,8 +115,8 @@ pub(crate) fn parse_json(key: &Key, value: &serde_json::Value) -> Result<Value, 
     }
 }
 
-/// Rejects a blank string, which usually comes from an unset variable. Accepting it could override the password in the
-/// file and leave the server open, or silently disable logging.
+/// Returns `text` as a value unless it is blank. A blank string usually comes from an unset shell variable. Accepting
+/// it could override the password in the configuration file and leave the server open, or silently disable logging.
 fn filled(text: &str) -> Result<Value, String> {
     if text.trim().is_empty() {
         Err("the value is empty; give a value or remove the setting".to_owned())

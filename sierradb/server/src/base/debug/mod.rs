@@ -1,13 +1,14 @@
 //! Records recent activity for `sierradb debug-bundle`.
 //!
-//! `observe::watch` samples the server once a second and records changes of state. If `debug.op_log_bytes` is set, [`op_log`] also
-//! records every request. Each writes JSON lines to a [`ring`] of two files in `<dir>/debug/`. The log calls these rings the
-//! debug journal.
+//! `observe::watch` samples the server once a second and records changes of state. If `debug.op_log_bytes` is set,
+//! [`op_log`] also records every request. Each of them writes JSON lines to a [`ring`]: a size-bounded log that
+//! alternates between two files in `<dir>/debug/`.
 //!
 //! Invariants:
 //! - Recording never waits for the disk. Lines that do not fit into the buffer are dropped and counted.
-//! - A disk error stops the ring and nothing else.
-//! - Payloads and metadata are recorded only by length and hash, and passwords not at all. An erasure clears the request log.
+//! - A disk error stops the recording, but does not affect the rest of the server.
+//! - Payloads and metadata are recorded only by length and hash, and passwords are never recorded. An erasure clears
+//!   the request log.
 
 pub(crate) mod line;
 pub(crate) mod op_log;

@@ -34,8 +34,9 @@ struct PurgeState {
     is_loaded: bool,
     has_files: bool,
     purged: Counts,
-    /// The buckets whose entry in `purged` has been confirmed since startup. For any other bucket, a lower count of
-    /// erased events also triggers a purge, because an offline repair may have reduced the count.
+    /// The buckets whose count in `purged` has matched their actual count of erased events at some time since startup.
+    /// For these buckets, only a higher count triggers a purge. For all others, a lower count does too, because an
+    /// offline repair may have reduced it.
     current: BTreeSet<u16>,
     is_failing: bool,
 }
@@ -57,7 +58,8 @@ impl Purge {
         Self(Arc::new(Mutex::new(state)))
     }
 
-    /// Returns whether request log files may exist. Once it returns false, it does so until a restart.
+    /// Returns whether request log files may exist on disk. After returning false once, it keeps returning false until
+    /// the server restarts.
     pub(crate) async fn has_log(&self) -> bool {
         self.loaded().await.is_none_or(|state| state.has_files)
     }

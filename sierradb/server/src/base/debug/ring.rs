@@ -1,12 +1,13 @@
-//! A size-bounded log of JSON lines that keeps the newest ones.
+//! A *ring*: a size-bounded log of JSON lines that discards its oldest lines.
 //!
-//! The ring has two *halves*, `<name>.0.jsonl` and `<name>.1.jsonl`. When one is full, the other is truncated and takes
-//! over. Each starts with a header line that holds its generation number. Lines are buffered in memory and written by a
-//! dedicated thread without syncing, so adding one never waits for the disk. Lines that do not fit in the buffer are
-//! dropped and counted. A disk error stops the ring, but does not affect the server.
+//! A ring has two files, or *halves*: `<name>.0.jsonl` and `<name>.1.jsonl`. When the current file is full, the other
+//! file is truncated and writing continues there. Each file starts with a header line that contains its generation
+//! number. Lines are buffered in memory and written by a dedicated thread without syncing, so adding a line never waits
+//! for the disk. Lines that do not fit in the buffer are dropped and counted. A disk error stops the ring, but does not
+//! affect the server.
 //!
-//! The current half is opened at startup, before the server accepts a client. Opening it later, by its path, could
-//! write into other files that have replaced those of the data directory in the meantime.
+//! The current file is opened at startup, before the server accepts a client. If it were opened later, the data
+//! directory might have been replaced in the meantime, and the ring would write into the replacement.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -39,7 +40,7 @@ struct Lines {
     max_pending_bytes: usize,
     /// Wakes the writer when lines are pending, or the ring is cleared or closed.
     is_due: Notify,
-    /// Signalled once the file is open, or has failed to open.
+    /// Signalled once the writer has opened the current log file, or has failed to open it.
     opened: Shutdown,
 }
 
@@ -60,7 +61,8 @@ impl Lines {
 impl Ring {
     /// Opens or creates the ring `name` in the data directory `dir`. `max_bytes` limits both files together.
     pub(crate) fn start(io: &Io, dir: &Path, name: &'static str, max_bytes: u64) -> Self {
-        // Buffer at most a quarter of the ring, so that one write always fits in one file.
+        // Limit the buffer to a quarter of `max_bytes`, so that its whole content always fits in one of the two log
+        // files.
         let max_pending_bytes = usize::try_from(max_bytes / 4).unwrap_or(usize::MAX);
         let halves = Halves {
             io: io.clone(),
@@ -83,7 +85,7 @@ impl Ring {
         Self { lines, writer }
     }
 
-    /// Waits, for a limited time, until the file is open or has failed to open.
+    /// Waits until the writer has opened the current log file or has failed to, for at most `DEBUG_OPEN_TIMEOUT`.
     pub(crate) async fn opened(&self, io: &Io) {
         io.timeout(DEBUG_OPEN_TIMEOUT, self.lines.opened.cancelled()).await.unwrap_or_default();
     }
@@ -239,7 +241,8 @@ fn path(dir: &Path, name: &str, half: u64) -> PathBuf {
     dir.join(format!("{name}.{half}.jsonl"))
 }
 
-/// Returns false only if the ring `name` certainly has no file in the debug directory `dir`.
+/// Returns whether the debug log `name` may have a file in the directory `dir`. Any error other than `NotFound` is
+/// treated as an existing file.
 pub(super) async fn may_exist(io: &Io, dir: &Path, name: &str) -> bool {
     for half in [0, 1] {
         let opened = io.disk().open(&path(dir, name, half), OpenOptions::READ).await;
@@ -282,10 +285,11 @@ impl Recorded {
     }
 }
 
-/// Reads the ring `name` in the data directory `dir`. It may be written concurrently.
+/// Reads both files of the debug log `name` in the data directory `dir`. A running server may be writing to them at the
+/// same time.
 ///
 /// # Errors
-/// Fails on a disk error, or with `NotFound` if the ring does not exist.
+/// Fails on a disk error, or with `NotFound` if neither file exists.
 pub(crate) async fn read(io: &Io, dir: &Path, name: &str) -> Result<Recorded, DiskError> {
     let mut halves = Vec::new();
     let mut missing = None;
@@ -357,7 +361,7 @@ mod tests {
     }
 
     #[test]
-    fn open_ring_does_not_write_to_a_new_file_created_at_the_same_path() {
+    fn debug_log_does_not_write_to_a_file_that_replaced_its_open_file() {
         sim::run(1, async |host| {
             let (io, half) = (host.boot(), "/db/debug/test.0.jsonl");
             io.disk().create_dir(Path::new(DIR)).await.unwrap();

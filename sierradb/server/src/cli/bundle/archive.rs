@@ -1,4 +1,4 @@
-//! A compressed archive, written member by member.
+//! Writes a zstd-compressed tar archive, one member (file) at a time.
 
 use std::io::Write;
 use std::path::Path;
@@ -12,7 +12,7 @@ use zstd::stream::write::Encoder;
 
 use crate::base::limits::BUNDLE_WRITE_BYTES;
 
-/// The tar block size. Members start at multiples of it.
+/// The tar block size in bytes. Each file in the archive starts at a multiple of this size.
 const BLOCK: u64 = 512;
 
 /// Why an archive could not be written.
@@ -93,14 +93,14 @@ impl Archive {
         Ok(self.member.hash.digest())
     }
 
-    /// Adds a whole member. Returns its hash.
+    /// Adds a complete file to the archive, and returns the hash of its content.
     pub(super) async fn add(&mut self, name: &str, content: &[u8]) -> Result<u64, ArchiveError> {
         self.begin(name, u64::try_from(content.len()).unwrap_or(u64::MAX)).await?;
         self.write(content).await?;
         self.end().await
     }
 
-    /// Ends the archive, and returns its length. Durable on return.
+    /// Finishes the archive, syncs it to disk, and returns its length in bytes.
     pub(super) async fn finish(mut self) -> Result<u64, ArchiveError> {
         self.put(&[0; 1024]).await?; // two empty blocks
         let rest = self

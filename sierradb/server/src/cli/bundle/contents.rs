@@ -99,7 +99,8 @@ impl Contents {
         }));
     }
 
-    /// Adds `bundle.json` with `about` in it, and ends the archive. Returns its length.
+    /// Adds `bundle.json`, which includes the fields of `about`, and finishes the archive. Returns the archive's length
+    /// in bytes.
     pub(super) async fn finish(mut self, mut about: Json) -> Result<u64, ArchiveError> {
         if let Some(about) = about.as_object_mut() {
             about.insert("format".to_owned(), FORMAT.into());

@@ -38,7 +38,8 @@ async fn text(io: &Io, path: &str) -> String {
     String::from_utf8_lossy(&bytes).trim_end_matches('\0').to_owned()
 }
 
-/// Type and options of the file system that holds `dir`, from lines `device directory type options 0 0`.
+/// Returns the type and mount options of the file system that contains `dir`. `mounts` is the text of `/proc/mounts`,
+/// with lines of the form `device directory type options 0 0`.
 fn file_system(mounts: &str, dir: &Path) -> Option<String> {
     let mounts = mounts.lines().filter_map(|line| {
         let mut words = line.split(' ').skip(1);

@@ -94,7 +94,7 @@ async fn pack(
     bundle.add_rings().await?;
     bundle.add_log().await?;
     bundle.add_data().await?;
-    // Verify last: it takes the directory lock, so a server that starts meanwhile would fail.
+    // Run `verify` last, because it locks the data directory, and a server that starts during that time would fail.
     bundle.add_check().await?;
     bundle.progress.clear();
     let mut about = describe(io, &bundle.dir, config::machine().cores).await;
@@ -193,7 +193,8 @@ impl Bundle<'_> {
         let run_id = answers.info.lines().find_map(|line| line.strip_prefix("run_id:"));
         let until = self.io.clock().now() + ASK_TIMEOUT;
         while self.io.clock().now() < until {
-            // The server writes its debug events to disk after a short delay.
+            // Wait before looking for the server's start event, because the server buffers its debug log briefly before
+            // writing it to disk.
             self.io.sleep(DEBUG_GATHER_TIME * 2).await;
             let started = self.last_start().await;
             if started.is_some() && started.as_deref() == run_id {
@@ -274,7 +275,8 @@ impl Bundle<'_> {
         Ok(())
     }
 
-    /// Adds the `verify` report, at a depth that matches the data in the bundle.
+    /// Adds the `verify` report to the bundle. The check is a full one if the bundle includes all data, and a quick one
+    /// otherwise.
     async fn add_check(&mut self) -> Result<(), ArchiveError> {
         let depth = match self.args.data {
             BundleData::Meta | BundleData::Tail => VerifyDepth::Quick,
@@ -295,8 +297,8 @@ impl Bundle<'_> {
     }
 }
 
-/// Replaces payload and metadata hashes with the hashes of their filler, so that requests still match the redacted
-/// events.
+/// Replaces the payload and metadata hashes in a request log line with the hashes of the filler bytes that redaction
+/// substitutes, so that the logged requests still match the redacted events.
 fn replace_hashes(line: &mut Json, filler: &Filler) {
     let events = line.get_mut("events").and_then(Json::as_array_mut);
     for event in events.into_iter().flatten().filter_map(Json::as_object_mut) {

@@ -151,8 +151,8 @@ pub async fn run_restore_on(
             &error,
             &format!("The oldest snapshot was taken at {}.", format_time(first_ms)),
         ),
-        // Suggest `--until` and `--accept-hole` only if copying has begun. Both need the backup's catalog, which is
-        // then known to be readable.
+        // Suggest `--until` and `--accept-hole` only if copying has begun. Both options require a readable backup
+        // catalog, and the start of copying proves that it is readable.
         Err(error @ BackupError::Damaged { .. }) if has_begun && !args.accept_hole => {
             let advice = format!(
                 "`sierradb backup {} --check` lists the snapshots that are still good; restore one of them with --until. Or add \

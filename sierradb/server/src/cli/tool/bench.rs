@@ -78,7 +78,8 @@ impl Load<'_> {
                 let stream = StreamId::new(format!("bench-{}", next % self.args.streams));
                 let stream = stream.expect("a name of at most 26 letters");
                 next += u64::from(self.args.clients);
-                // The stream id has no braces, so its partition key is the same under both key rules.
+                // The stream id has no braces, so its default partition key does not depend on the server's
+                // `partition.key_rule`.
                 let hash = id::uuid_to_partition_hash(id::default_partition_key(stream.as_bytes()));
                 let event = AppendEvent {
                     event_id: Some(ids.event_id(self.io.clock().wall_ns() / 1_000_000, hash)),

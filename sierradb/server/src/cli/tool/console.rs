@@ -11,13 +11,13 @@ use crate::cli::output::{FAILED, progress_bar};
 /// Receives everything that `backup`, `restore`, `ping` and `cluster` print.
 #[doc(hidden)]
 pub trait Console: Sync {
-    /// The stream for results.
+    /// Returns the writer for results (stdout).
     fn out(&self) -> Box<dyn Write + '_>;
 
-    /// The stream for errors, warnings and progress.
+    /// Returns the writer for errors, warnings and progress (stderr).
     fn err(&self) -> Box<dyn Write + '_>;
 
-    /// A progress bar that counts to 100. If it is hidden, progress is printed as lines.
+    /// Returns a progress bar that runs from 0 to 100. If the bar is hidden, callers print progress as lines instead.
     fn bar(&self, _template: &str) -> ProgressBar {
         ProgressBar::hidden()
     }

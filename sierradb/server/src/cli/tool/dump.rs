@@ -61,7 +61,7 @@ struct Part {
 /// The events of one reply.
 struct Page {
     events: Vec<TaggedEvent>,
-    /// Where to continue, or `None` at the end of the source.
+    /// The version or sequence at which the next page starts, or `None` at the end of the stream or partition.
     next: Option<u64>,
     /// The number of trimmed events that the read skipped, whether or not they match the filter.
     trimmed: u64,
@@ -98,7 +98,7 @@ pub async fn run_dump_events(
     match dump(io, server, filter).await {
         Ok(0) => Ok(0),
         Ok(skipped) => fail(format!("{skipped} unreadable events were skipped")).map(|_| DAMAGED),
-        // The reader has closed the pipe, as `head` does.
+        // The process reading stdout, such as `head`, has closed the pipe, so exit without an error message.
         Err(DumpError::Out(error)) if error.kind() == ErrorKind::BrokenPipe => Ok(FAILED),
         Err(error) => fail(error),
     }
@@ -276,8 +276,8 @@ impl Reader<'_> {
             Err(PeerError::Refused { code: ErrorCode::ReadErr, .. }) => 0,
             Err(error) => return Err(error.into()),
         };
-        // Check whether trimmed events come just before `start`, in order to warn about them. The seek ignores trimmed
-        // events, although they may match `--since`.
+        // Check whether trimmed events directly precede `start`, so that the dump can warn about them. The timestamp
+        // seek skips trimmed events, even if they are recent enough for `--since`.
         if start > 0 && !self.has_trimmed {
             match self.peer.ask(&source.scan(0..=start - 1, true, 1)).await {
                 Ok(reply) => self.has_trimmed = read_trimmed(&reply)? > 0,
@@ -304,7 +304,8 @@ impl Reader<'_> {
         self.scan(source, range).await
     }
 
-    /// Reads the next page with a server-side filter. It may include events past the end of the dump.
+    /// Reads the next page of a partition, letting the server apply the filter. The page may include events appended
+    /// after the dump began.
     async fn search(&mut self, partition: PartitionSelector, from: u64) -> Result<Page, DumpError> {
         let sources = FilteredSources::Partitions(EPSub {
             partitions: PartitionSet::Some(vec![PartitionItem::One(partition)]),
@@ -343,7 +344,8 @@ impl Reader<'_> {
         Ok(Page { events, next, trimmed })
     }
 
-    /// Counts and reports a range of skipped events that ends just before `next`.
+    /// If `gap` is set, prints the range of unreadable events from its start up to `next` (exclusive), and adds them to
+    /// the count of skipped events.
     fn tell(&mut self, source: &Source, gap: Option<(u64, PeerError)>, next: u64) {
         let Some((first, error)) = gap else { return };
         self.left_out += next - first;
@@ -351,7 +353,7 @@ impl Reader<'_> {
     }
 }
 
-/// The stream or partition that the dump is limited to.
+/// Returns the stream or partition that `--stream` or `--partition` selects, or `None` if neither flag was given.
 fn only_source(filter: &DumpFilter) -> Result<Option<Source>, DumpError> {
     if let Some(id) = &filter.stream {
         let id = StreamId::new(id.clone());

@@ -72,7 +72,7 @@ const ABOUT_ORDER: &str = "\
 warning: an append was refused while later ones of its partition were stored, so ordered reads may differ from the file. For the exact \
 order, import into an empty database again.";
 
-/// Printed if the file has events without ids, and some events were skipped as already stored.
+/// The explanation that is printed if the input has events without ids, and some events were skipped as already stored.
 const ABOUT_MADE_IDS: &str = "\
 Events without event_id are identified by their text, their line number and the first event of the file. If the skipped \
 events are not duplicates, import the file with a new --source name.";
@@ -103,7 +103,8 @@ struct Outcome {
     stored: Option<Stored>,
     /// Whether any input line had no `event_id`, so that an id was generated for it.
     has_made_ids: bool,
-    /// The number of erasure notices that were skipped.
+    /// The number of erasure notices (events that the server appends after an `EERASE`) in the input, which are not
+    /// imported.
     notices: u64,
     changes: Changes,
     unerased: Option<Unerased>,
@@ -124,8 +125,9 @@ impl Outcome {
         let counts = counts.into_iter().filter(|(_, count)| *count > 0);
         let mut lines: Vec<_> =
             counts.map(|(what, count)| format!("{what}: {}", HumanCount(count))).collect();
-        // Added placeholders and skipped erasure notices can change a partition's last sequence, even if every imported
-        // event keeps its sequence.
+        // The import adds placeholders for trimmed events and omits erasure notification events. Either can make a
+        // partition end at a different sequence than in the dumped database, even if every imported event keeps its
+        // sequence.
         let has_other_ends = stored.new > 0 && stored.placeholders + self.notices > 0;
         let texts = [
             (stored.before > 0 && self.has_made_ids, ABOUT_MADE_IDS),

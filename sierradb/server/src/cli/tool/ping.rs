@@ -55,7 +55,8 @@ async fn check(io: &Io, args: &PingArgs) -> Health {
         Ok(health) => return health,
         Err(error) => error,
     };
-    // A server that denies access is still alive, and restarting it would not fix a wrong password.
+    // Denied access does not fail a liveness check: the server is running, and restarting it would not fix a wrong
+    // password.
     let is_denied = matches!(
         error,
         PeerError::PasswordMissing { .. }

@@ -1,4 +1,4 @@
-//! Reads `INFO` fields for `dump` and `import`. Both also work for a user without permission for `INFO`.
+//! Reads `INFO` fields for the `dump` and `import` subcommands, which must also work for a user who may not run `INFO`.
 
 use sierradb::Feature;
 use sierradb_protocol::{Command, Value};
@@ -10,7 +10,7 @@ use crate::data::peer::{Peer, PeerError};
 pub(super) struct ServerInfo(Result<String, String>);
 
 impl ServerInfo {
-    /// Sends `INFO`. An error reply is stored rather than returned.
+    /// Sends `INFO` to the server. An error reply does not fail this call, but is kept in the returned `ServerInfo`.
     pub(super) async fn ask(peer: &mut Peer) -> Result<Self, PeerError> {
         let sections = ["server", "partitions", "consensus"].map(Into::into).into();
         Ok(Self(match peer.ask(&Command::Info(sections)).await {

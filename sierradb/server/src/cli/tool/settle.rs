@@ -50,7 +50,7 @@ pub(super) struct Stored {
     pub(super) placeholders: u64,
 }
 
-/// How the stored events differ from the file.
+/// The ways in which the imported events' positions, versions or order differ from those in the input file.
 #[derive(Debug, Default, Clone, Copy)]
 pub(super) struct Changes {
     /// Whether any event has a different partition or sequence than in the file.
@@ -103,7 +103,8 @@ impl<'a> Settler<'a> {
             }
             let Some((first, trouble)) = left.first() else { return Ok(()) };
             let error = match self.versions.judge(first, trouble) {
-                // The file may not be sorted by version. Within one batch, sorting the remaining appends fixes that.
+                // The version mismatch may only mean that the file is not sorted by stream version. Sort the batch's
+                // remaining appends by version, and retry them.
                 Verdict::Misplaced { .. }
                     if !first.is_ordered() && (!is_sorted || idle_rounds == 0) =>
                 {
@@ -162,7 +163,8 @@ impl<'a> Settler<'a> {
         let mut streams = ask_streams(&mut peer, appends).await?;
         let (mut waiting, mut load) = (VecDeque::new(), Load::default());
         let mut unsent = appends.iter().zip(troubles).peekable();
-        // Partitions with a deferred append. Their later appends are deferred too, so that sequences follow file order.
+        // The partitions in which an append was postponed to the next attempt. Later appends to such a partition are
+        // postponed too, so that partition sequences follow the order of the file.
         let mut held_up = BTreeSet::new();
         let (partitions, versions) = (peer.partitions, self.versions);
         // `writing` is the partition of the last ordered append that may store new events. `has_refusal` is set once
@@ -264,9 +266,10 @@ impl<'a> Settler<'a> {
         Ok(())
     }
 
-    /// Removes events that are already stored from the failed appends in `left`. The server does not recognize an
-    /// append as a retry if truncating or sorting the file split its transaction, or if the file is a dump of this same
-    /// database.
+    /// Looks up the events of the failed appends in `left`, and removes the events that are already stored.
+    ///
+    /// This is needed because the server does not always recognize such an append as a retry: the file may be a dump of
+    /// this same database, or truncating or sorting the file may have split a transaction.
     async fn drop_known(&mut self, left: &mut Vec<(Append, Trouble)>) {
         let is_asked = |(append, trouble): &(Append, Trouble)| trouble.suggests_stored(append);
         let asked = left.iter().filter(|it| is_asked(it));
@@ -306,8 +309,8 @@ impl<'a> Settler<'a> {
             Ok(_) => return vec![(append, trouble)],
             Err(other) => return vec![(append, other)],
         };
-        // Only a duplicate id error reveals a trimmed event, and it names one id per append. So if one event is
-        // trimmed, retry each remaining event in its own append.
+        // `EGET` does not find a trimmed event, so only a duplicate id error shows that it is stored, and that error
+        // names just one event per append. So if one event is trimmed, retry each remaining event in its own append.
         let is_split = !append.has_placeholders() && found.contains(&Presence::Trimmed);
         let mut rest = Vec::new();
         for (line, presence) in append.lines.into_iter().zip(found) {
@@ -384,7 +387,7 @@ async fn ask_streams(peer: &mut Peer, appends: &[Append]) -> Result<Streams, Pee
     Ok(streams)
 }
 
-/// The totals of the appends in flight.
+/// The number of appends in flight, and their total events and bytes.
 #[derive(Default)]
 struct Load {
     appends: usize,

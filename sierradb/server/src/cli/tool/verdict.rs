@@ -23,12 +23,13 @@ pub(super) enum Versions {
 /// Streams by partition key and id.
 pub(super) type Streams = BTreeMap<(Uuid, StreamId), Stream>;
 
-/// The import's view of a stream.
+/// The state that the import tracks for a stream in order to choose expected versions.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Stream {
     /// The version of the stream's next event.
     pub(super) next: u64,
-    /// Whether events were sent for versions that already exist, and are not yet confirmed to be duplicates.
+    /// Whether the import has sent events for versions that this stream already has, and the server has not yet
+    /// confirmed that they are duplicates of the stored events.
     pub(super) is_in_question: bool,
 }
 
@@ -36,7 +37,7 @@ pub(super) struct Stream {
 /// not run `ESINFO` on it.
 pub(super) type Extents = BTreeMap<(Uuid, StreamId), Range<u64>>;
 
-/// Where an append is stored.
+/// The partition and first sequence at which the server stored an append.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Placed {
     pub(super) partition: PartitionId,
@@ -113,8 +114,8 @@ impl Versions {
         line.version.filter(|_| self == Self::Held || line.is_placeholder())
     }
 
-    /// Returns whether any event of `append` requires a version that its stream already has. Such an append cannot
-    /// store new events.
+    /// Returns whether any event of `append` must be stored at a stream version that already exists. Such an append is
+    /// either a duplicate or a conflict, so it cannot store new events.
     pub(super) fn is_old(self, append: &Append, streams: &Streams) -> bool {
         append.lines.iter().any(|line| {
             let stream = streams.get(&stream_of(line));
@@ -153,7 +154,8 @@ impl Versions {
         request(append, partition_key, events)
     }
 
-    /// Reads from the reply where the append is stored, and checks the assigned versions.
+    /// Decodes the partition and sequence from the server's reply to `append`, and checks that the events got the
+    /// required stream versions.
     pub(super) fn place(
         self,
         append: &Append,
@@ -254,7 +256,7 @@ pub(super) fn stream_of(line: &Line) -> (Uuid, StreamId) {
     (line.partition_key, line.event.stream_id.clone())
 }
 
-/// The likely cause of a wrong expected version in `append`, and the remedy.
+/// Returns a message with the likely cause of a `WRONGVER` error for `append`, and how to fix it.
 pub(super) fn explain_misplaced(append: &Append, extents: &Extents) -> String {
     let mut extents = extents.clone();
     for line in &append.lines {
@@ -318,7 +320,7 @@ fn request(
     Some(Command::EAppend(EAppend { partition_key: Some(partition_key), event }).into())
 }
 
-/// The partition, the first sequence and the versions in the reply to `append`.
+/// Decodes the partition, the first sequence and the stream versions from the server's reply to `append`.
 fn placed(append: &Append, answer: &Value) -> Result<(PartitionId, u64, Vec<u64>), ReplyError> {
     if append.lines.len() == 1 && !append.needs_write() {
         let one = Appended::read(answer)?;
@@ -390,11 +392,12 @@ mod tests {
     }
 
     #[test]
-    fn an_append_cannot_overtake_a_rejected_append_to_its_stream() {
+    fn import_sets_expected_versions_that_keep_the_appends_of_a_stream_in_order() {
         use ExpectedVersion::{Empty, Exact};
         assert_eq!(expected(0, [Some(0), Some(1)]), [Some(Empty), Some(Exact(0))]);
         assert_eq!(expected(5, [None, None]), [Some(Exact(4)), Some(Exact(5))]);
-        // The stored version 0 may be a different event, so version 1 must wait for the reply.
+        // The stream already has a version 0, which may be a different event. So version 1 is not sent until the server
+        // has replied to the append of version 0.
         assert_eq!(expected(1, [Some(0), Some(1)]), [Some(Empty), None]);
     }
 }

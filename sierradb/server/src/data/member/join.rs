@@ -14,7 +14,8 @@ use crate::data::peer::args::ServerArgs;
 use crate::data::peer::fields::{field, text};
 use crate::data::peer::{Peer, PeerError};
 
-/// The highest node id to probe for an existing member, if the user may not run `ECLUSTER STATUS`.
+/// The highest node id that a joining node tries when it has to guess the id of an existing member, because its user
+/// may not run `ECLUSTER STATUS`.
 const GUESSED_NUMBERS: u16 = 1_024;
 
 /// The existing node through which a new node joins.
@@ -25,7 +26,8 @@ pub(crate) struct Host<'a> {
 
 /// The description of the cluster that a node gets before it joins.
 pub(crate) struct Preview {
-    /// The `Welcome` message that a replacement for an existing member would get.
+    /// A `Welcome` message that describes the cluster. It is obtained by asking to replace an existing member, so that
+    /// no new node id is assigned.
     pub(crate) welcome: Welcome,
     pub(crate) name: Option<String>,
     /// Whether a member may be down. False only if all members are known to be up.
@@ -123,8 +125,8 @@ pub(crate) async fn is_open_to_anybody(io: &Io, address: &str) -> Option<bool> {
     match users.await {
         Ok(Value::Array(lines)) => Some(lines.iter().any(is_unlimited)),
         Err(error) if error.passes_by_itself() => None,
-        // Any error other than `NOPERM` means full access: release 0.4.0 has no users, and rejects `ACL LIST` as
-        // unknown.
+        // Treat any error reply other than `NOPERM` as full access. Such a reply comes from release 0.4.0, which has no
+        // access restrictions by user and does not know `ACL LIST`.
         Err(PeerError::Refused { code, .. }) => Some(code != ErrorCode::NoPerm),
         Ok(_) | Err(_) => Some(false),
     }

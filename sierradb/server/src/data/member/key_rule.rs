@@ -1,7 +1,7 @@
 //! Applies the setting `partition.key_rule` at startup.
 //!
-//! A new data directory is created with the configured rule. If a directory has never had peers, its stored rule must
-//! match the setting. Any other directory uses its cluster's rule and ignores the setting.
+//! A new data directory is created with the configured rule. If the node has never been in a cluster with other nodes,
+//! its stored rule must match the setting. Otherwise the node uses its cluster's rule and ignores the setting.
 
 use sierradb::Database;
 use sierradb_cluster::Node;
@@ -55,7 +55,8 @@ pub(crate) async fn settle(configured: KeyRule, database: &Database) -> Result<(
     if database.stats().buckets.iter().all(|bucket| bucket.events == 0) {
         return Err(StartError::KeyRuleUnrecorded { cause: error.to_string() });
     }
-    // Corruption or a full disk must not keep a server from serving the events that it has.
+    // The database has events, so only warn: corruption or a full disk must not prevent the server from starting and
+    // serving them.
     tracing::warn!(target: "sierradb_server::member::key_rule", %error, "failed to record the key rule in the log, so backups may lack it; repair bucket 0, then restart");
     Ok(())
 }

@@ -44,7 +44,8 @@ impl Port {
         self.call_wait
     }
 
-    /// Creates the links of a cluster member, identified by its node id and secret `key`.
+    /// Creates the network links to other nodes for a cluster member, which identifies itself with its node id and
+    /// secret `key`.
     pub(super) fn links_of_node(
         &self,
         settings: &ClusterConfig,
@@ -57,7 +58,8 @@ impl Port {
         self.links(options, key, settings.looks_around)
     }
 
-    /// Creates links with no seeds and a throwaway key, for a server that is not a member yet.
+    /// Creates network links for a server that is not a cluster member yet. They have no seed addresses, and use a
+    /// temporary random key.
     pub(super) fn links_of_visitor(
         &self,
         node: NodeId,

@@ -1,9 +1,10 @@
 //! Decides how a server starts if its data directory is not yet a cluster member: as a new node, as a replacement for a
 //! member, or as the founder of a cluster.
 //!
-//! An empty data directory may mean that a member's disk is lost or unmounted, and the command line does not reveal
-//! that. Two signals from the cluster do: the node that receives a join request knows the addresses of all members, and
-//! members keep dialling those addresses. A new node index is requested last, after every step that can fail.
+//! An empty data directory may mean that a member's disk is lost or unmounted, which the command line does not reveal.
+//! The server detects this case in two ways: the node that it asks to join may list a member at this server's address,
+//! or other members may connect to this address expecting that member. A new node index is requested last, after every
+//! step that can fail.
 
 use std::time::Duration;
 
@@ -51,7 +52,8 @@ impl<'a> Seeker<'a> {
         Self { io, config, cluster, port, client_port, known, incarnation }
     }
 
-    /// Returns the `Welcome` from an existing cluster, or `None` if the server should start as configured.
+    /// Returns the `Welcome` message with which an existing cluster assigns this server a node id, or `None` if the
+    /// server should start from its own settings.
     pub(super) async fn find_place(&self) -> Result<Option<Welcome>, StartError> {
         match &self.cluster.join {
             Some(address) => self.join(address).await.map(Some),
@@ -74,8 +76,8 @@ impl<'a> Seeker<'a> {
         Ok(may_be_expected && Node::require_empty(io, dir).await.is_ok())
     }
 
-    /// Listens for a member of an existing cluster. Once one has connected, no new database is created in this
-    /// directory.
+    /// Waits for a member of an existing cluster to connect to the cluster port. If a member connects, this server does
+    /// not create a new database in its empty data directory.
     async fn listen(&self) -> Result<Option<Welcome>, StartError> {
         let (dir, wait) = (self.config.dir.display(), self.port.call_wait());
         let mut is_expected = self.known.is_some_and(|known| known.is_stand_in);
@@ -84,8 +86,8 @@ impl<'a> Seeker<'a> {
             "data directory {dir} is empty; waiting {} s in case an existing cluster expects a member at this address",
             wait.as_secs()
         );
-        // A member that dials this address as a seed does not say which node it expects. If the settings ask for
-        // cluster mode, assume that it expects node 0.
+        // A member that connects because this address is in its seed list does not say which node id it expects here.
+        // Accept such a connection only if the settings ask for cluster mode, and then assume node 0.
         let is_wanted = |call: &Call| matches!(call, Call::ForMember { node, .. } if node.is_some() || self.cluster.is_wanted);
         let mut links = self.port.links_of_visitor(Links::UNASSIGNED, 0)?;
         loop {
@@ -107,8 +109,8 @@ impl<'a> Seeker<'a> {
         }
     }
 
-    /// Obtains a `Welcome` from the cluster whose member has connected. Returns `None` if no member sends a greeting in
-    /// time, or if the node id belongs to no member.
+    /// Obtains a `Welcome` message from the cluster whose member made the incoming connection `call`. Returns `None` if
+    /// no member sends a greeting in time, or if the node id expected at this address does not belong to a member.
     async fn answer(&self, call: Call) -> Result<Option<Welcome>, StartError> {
         let Call::ForMember { cluster, node, from } = call else { return Ok(None) };
         let node = node.unwrap_or(node_of(0));
@@ -216,8 +218,8 @@ impl<'a> Seeker<'a> {
         if let Some(node) = welcome.member_at(&own_address) {
             return Ok(self.cluster.index.or(index_of(node)));
         }
-        // This server may be a down member whose address the contacted node does not know. Wait in case another node
-        // still dials that member at this address.
+        // This server may be a member that is down and has lost its data, even though the contacted node lists no
+        // member at this address. Wait to see whether another node connects here, expecting that member.
         if *may_lack_member && self.cluster.index.is_none() {
             let is_wanted = |call: &Call| match call {
                 Call::ForMember { cluster, node, .. } => *cluster == own_cluster && node.is_some(),
@@ -232,7 +234,8 @@ impl<'a> Seeker<'a> {
                 None => {}
             }
         }
-        // A node without a configured `cluster.name` adopts the cluster's name.
+        // Compare the cluster names only if `cluster.name` is configured. Otherwise this node adopts the cluster's
+        // name.
         let own = &self.cluster.name;
         let is_checked = self.cluster.is_name_chosen && !mutant!(self.io, other_name_joins);
         if let Some(theirs) = name.as_ref().filter(|it| is_checked && *it != own) {

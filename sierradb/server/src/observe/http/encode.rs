@@ -14,7 +14,7 @@ use super::table::{Kind, METRICS, Snapshot, Value};
 /// A text format for metrics.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Format {
-    /// The classic format 0.0.4, which every tool reads.
+    /// The classic Prometheus text format, version 0.0.4, which all scrapers support.
     Prometheus,
     OpenMetrics,
 }
@@ -76,7 +76,7 @@ impl Collector for Snapshot {
                 Kind::Gauge => MetricType::Gauge,
                 Kind::Histogram => MetricType::Histogram,
             };
-            // The encoder appends `_total` to the samples of a counter.
+            // Strip `_total` from the name, because the encoder appends that suffix to counters itself.
             let name = metric.name.trim_end_matches("_total");
             let mut family = encoder.encode_descriptor(name, metric.help, None, kind)?;
             for (values, value) in (metric.read)(self) {

@@ -21,7 +21,7 @@ use super::table::Snapshot;
 use crate::base::start_error::{StartError, resolve};
 use crate::serve::shared::Shared;
 
-/// Maximum concurrent connections. A further one evicts the oldest idle connection.
+/// Maximum concurrent HTTP connections. At the limit, a new connection evicts the oldest idle connection.
 const CONNECTIONS: usize = 64;
 
 /// Maximum concurrent metrics snapshots, so that scrapes do not slow down clients. Other scrapes wait.

@@ -13,7 +13,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 /// The pool of connection slots, which limits the concurrent connections of an HTTP listener.
 pub(super) struct Slots {
     free: Arc<Semaphore>,
-    /// The connections that have a slot, by number, so the oldest comes first.
+    /// The open connections, keyed by their sequential connection number, so the oldest comes first.
     taken: Mutex<BTreeMap<u64, Taken>>,
 }
 
@@ -22,7 +22,7 @@ struct Taken {
     evicted: Shutdown,
 }
 
-/// The slot of one connection, which is free again when this is dropped.
+/// One connection's share of the HTTP connection limit. Dropping this value frees the slot.
 pub(super) struct Slot {
     slots: Arc<Slots>,
     number: u64,

@@ -335,11 +335,13 @@ fn replication_lags(bucket: &BucketView) -> Samples {
     // sample, so the learner's entry overrides the voter's.
     let by_node: BTreeMap<_, _> = bucket.replicas.iter().chain(&bucket.learners).copied().collect();
     let replicas = || by_node.iter();
-    // Compare with the longest log, not with `applied`, which was sampled at a different time.
+    // Measure each replica's lag against the longest replica log. `bucket.applied` is unsuitable, because it was
+    // sampled at a different time.
     let longest = replicas().filter_map(|(_, has)| *has).max();
     let lag = |(node, has): (&NodeId, &Option<u64>)| {
         let labels = vec![bucket.bucket.to_string(), index(*node).to_string()];
-        // Skip a match index of 0: a new leader assigns it to replicas that have not responded yet.
+        // Report no lag for a replica with match index 0, which is the value that a new leader assumes until the
+        // replica responds.
         Some((labels, Value::Number(longest? - has.filter(|has| *has > 0)?)))
     };
     replicas().filter_map(lag).collect()

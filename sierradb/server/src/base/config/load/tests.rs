@@ -115,7 +115,7 @@ fn kubernetes_service_link_variables_are_ignored_with_a_warning() {
 }
 
 #[test]
-fn an_empty_string_is_rejected_from_every_source() {
+fn empty_setting_value_is_rejected_in_the_environment_config_file_and_flags() {
     for (name, key) in [
         ("SIERRA_AUTH_PASSWORD", "auth.password"),
         ("SIERRA_LOG", "log"),

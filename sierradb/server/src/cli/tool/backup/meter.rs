@@ -23,12 +23,12 @@ pub(super) struct Meter<'a> {
     next_line_at: Mono,
 }
 
-/// The progress of one stage.
+/// The progress of one stage of a backup or restore, such as copying or verifying.
 struct Reading {
     stage: &'static str,
     bytes: u64,
-    /// Progress towards `total`. The unit is bytes, except in the copying stage, which counts events because its total
-    /// size is unknown.
+    /// Progress towards `total`, in bytes. The copying stage measures progress in events instead, because the number of
+    /// bytes to copy is unknown.
     done: u64,
     total: u64,
 }

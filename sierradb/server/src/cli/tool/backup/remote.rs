@@ -14,8 +14,8 @@ use crate::data::peer::{Peer, PeerError, REPLY_TIMEOUT};
 /// The pause before a request is sent again to a server that is down or has no majority.
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
 
-/// A server connection that reconnects after a failure. If the server has a different log after a reconnect, the frame
-/// checksums detect it.
+/// A connection to the server being backed up, which reconnects after a failure. Reconnecting is safe, because the
+/// frame checksums would reveal that the server now has a different log.
 pub(super) struct Remote<'a> {
     io: &'a Io,
     server: &'a ServerArgs,

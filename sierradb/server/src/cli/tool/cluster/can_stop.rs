@@ -7,7 +7,7 @@ use crate::base::prose;
 /// Checks that `node` can be stopped safely. Call `View::check_voters` first.
 ///
 /// # Errors
-/// Fails if the cluster needs the node, or if that cannot be determined.
+/// Fails if stopping the node could leave a bucket without a caught-up majority, or if that cannot be determined.
 pub(super) fn judge(view: &View, node: u64) -> Result<(), Failure> {
     let needed = |reason| Err(Failure::Needed { node, reason });
     if view.node(node).is_none() {
@@ -18,7 +18,7 @@ pub(super) fn judge(view: &View, node: u64) -> Result<(), Failure> {
             "it is a single-node server, so no other node can serve its clients".to_owned(),
         );
     }
-    // Without a leader, the list of a bucket's voters may be out of date.
+    // Refuse if any bucket is unavailable, because the voter list of a bucket without a leader may be out of date.
     if let Some(outage) = view.outages().into_iter().next() {
         return needed(outage);
     }
@@ -53,7 +53,8 @@ pub(super) fn judge(view: &View, node: u64) -> Result<(), Failure> {
     unknown.map_or(Ok(()), Err)
 }
 
-/// Explains why a bucket would lose its majority. `missing` lists its other voters that are down or lagging.
+/// Returns a message that explains why `bucket` would lose its majority if the node stopped. `missing` lists the
+/// bucket's other voters that are down or lagging.
 fn shortage(view: &View, bucket: &Bucket, missing: &[u64]) -> String {
     let (behind, down): (Vec<u64>, Vec<u64>) = missing.iter().partition(|node| view.is_up(**node));
     let cause = match bucket.voters.len() {

@@ -20,8 +20,8 @@ pub(super) enum Goal {
     Removed(u64),
 }
 
-/// The problems and unfinished replica moves that keep the cluster from a goal. Both lists are empty once the goal is
-/// reached.
+/// The problems and unfinished replica moves that prevent the cluster from reaching a `Goal`. Both lists are empty once
+/// the goal is reached.
 #[derive(Debug, Default)]
 pub(super) struct Obstacles<'a> {
     pub(super) problems: Vec<String>,
@@ -48,8 +48,8 @@ impl Goal {
             Self::Kept(node) => matches!(state(node), Some("active" | "gone")),
             Self::Replaced(node) => view.is_up(node),
             Self::Drained(node) => state(node) == Some("draining"),
-            // A single-node server does not list the node either, but that does not prove a removal: the operator has
-            // connected to the wrong server.
+            // An unlisted node counts as removed only if the server is part of a cluster. A single-node server lists no
+            // other nodes at all, which just means that the operator connected to the wrong server.
             Self::Removed(node) => !view.is_single && matches!(state(node), None | Some("leaving")),
         }
     }
@@ -103,8 +103,8 @@ impl Goal {
             Self::Settled | Self::Kept(_) | Self::Replaced(_) => false,
         };
         if has_left {
-            // The node has no replicas left, but their replacements may not be voters yet, so wait for running moves.
-            // Ignore stalled moves, which concern other nodes.
+            // The node has no replicas left, but the replicas that replace them may not be voters yet, so wait for the
+            // moves that are running. Moves that are not running involve only other nodes, so ignore them.
             let moves = view.moves.iter().filter(|it| it.is_running()).collect();
             return Ok(Obstacles { problems: Vec::new(), moves });
         }
@@ -121,8 +121,8 @@ impl Goal {
         };
         let nodes = view.nodes.iter().filter(concerns);
         let mut problems: Vec<_> = nodes.filter_map(|node| self.problem(view, node)).collect();
-        // Detect failed joins by the cluster having only one node. A node that fails to join has no id, so the message
-        // cannot name it.
+        // If the cluster should be replicated but has only one node, other nodes have failed to join. They have no ids
+        // yet, so the message cannot name them.
         if self == Self::Settled && view.nodes.len() == 1 && view.factor > 1 && !view.is_single {
             problems.push(format!(
                 "no other node has joined node {}, so each event has only one copy: see the logs of the nodes that should join",
@@ -144,14 +144,15 @@ impl Goal {
             return Ok(());
         };
         let state = view.node(node).map(|it| it.state.as_str());
-        // A node that was just replaced is briefly not up, so for that goal it only has to be a member.
+        // A node that was just replaced can be down briefly, so `Goal::Replaced` only requires that it is still a
+        // member.
         if self.is_decided(view) || (self == Self::Replaced(node) && state.is_some()) {
             return Ok(());
         }
         Err(Failure::Overridden { node, state: state.unwrap_or("removed").to_owned() })
     }
 
-    /// Describes why `node` keeps the cluster from this goal, if it does.
+    /// Returns the reason why `node` prevents the cluster from reaching this goal, or `None` if it does not.
     fn problem(self, view: &View, node: &Member) -> Option<String> {
         let (id, state) = (node.id, node.state.as_str());
         let has_replica = view.has_replica(id);

@@ -1,4 +1,4 @@
-//! Buckets whose replicas move, and how their progress is printed.
+//! Parses and displays the progress of moving a bucket's replicas between nodes.
 
 use std::fmt;
 

@@ -88,7 +88,8 @@ async fn change_node(
         return Err(Failure::RemovesItself(node));
     }
     let flags = args.wait.server.flags();
-    // Refuse up front: while moves are paused, the change would be made but the wait would fail at once.
+    // Refuse before changing anything. While replica moves are paused, the change would take effect, but waiting for
+    // the moves would fail immediately.
     if before.is_paused && !args.no_wait && goal.would_move_replicas(&before) {
         return Err(Failure::PausedBefore { flags });
     }

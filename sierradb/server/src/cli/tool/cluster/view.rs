@@ -91,7 +91,8 @@ impl View {
 
     /// Fills in `is_caught_up` for all voters, by having the server query them.
     pub(super) async fn check_voters(&mut self, peer: &mut Peer) -> Result<(), PeerError> {
-        // The query selects a bucket by one of its partitions. Partition n is the first partition of bucket n.
+        // `ECLUSTER PARTITIONS` selects a bucket by one of its partitions. Partition n belongs to bucket n, so use the
+        // bucket number as the partition id.
         let query = |(number, _)| {
             let partition = PartitionSelector::Id(PartitionId::new(number));
             Command::ECluster(ECluster::Partitions(Some(partition)))
@@ -100,7 +101,8 @@ impl View {
         for (bucket, reply) in self.buckets.iter_mut().zip(peer.ask_all(&queries).await?) {
             let checked = items(&reply).iter().flat_map(|it| replicas(it, "replicas"));
             let voter = |(node, replica)| {
-                // Older servers lack `caught_up`. They report only `match`, and only for buckets that they lead.
+                // Older servers do not report `caught_up`, so derive it from `match`, the replica's last log index.
+                // They report `match` only for buckets that they lead.
                 let has_commit = number(replica, "match").map(|matched| matched >= bucket.commit);
                 Voter { node, is_caught_up: boolean(replica, "caught_up").or(has_commit) }
             };

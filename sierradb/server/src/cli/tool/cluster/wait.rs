@@ -35,17 +35,17 @@ pub(super) struct Tracker {
     seen: BTreeSet<String>,
     /// The lowest number of obstacles in any poll since a new obstacle last appeared.
     fewest: usize,
-    /// The number of entries that each bucket's learners lacked at the last poll.
+    /// For each bucket, the number of log entries that its new replicas still had to copy at the last poll.
     entries_left: BTreeMap<u64, u64>,
-    /// The largest copy size seen for each bucket, in bytes. Finished moves are kept, so that the percentage does not
-    /// drop.
+    /// The largest total copy size seen for each bucket, in bytes. Entries remain after their moves finish, so that the
+    /// overall progress percentage does not drop.
     totals: BTreeMap<u64, u64>,
 }
 
-/// The difference between the latest poll and the earlier ones.
+/// The result of comparing the latest poll of the cluster's state with all earlier polls.
 pub(super) struct Change {
     pub(super) is_progress: bool,
-    /// The obstacles that are seen for the first time.
+    /// Descriptions of the problems and replica move steps that no earlier poll has seen.
     pub(super) news: Vec<String>,
     /// The combined progress of all replica copies since the wait began.
     pub(super) copy: Option<Copying>,

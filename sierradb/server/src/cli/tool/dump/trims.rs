@@ -75,8 +75,8 @@ pub(super) async fn list(
     Ok(checksum)
 }
 
-/// Removes prefixes that a shorter one covers, so that no stream matches twice. An empty list becomes the empty prefix,
-/// which matches all streams.
+/// Removes every prefix that starts with another prefix in the list, so that no stream matches twice. For an empty
+/// list, returns the empty prefix, which matches all streams.
 fn disjoint(prefixes: &[Bytes]) -> Vec<Bytes> {
     let mut sorted = if prefixes.is_empty() { vec![Bytes::new()] } else { prefixes.to_vec() };
     sorted.sort_unstable();

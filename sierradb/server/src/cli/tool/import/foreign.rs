@@ -1,4 +1,5 @@
-//! Recognizes the exports of other programs, so that an error names the cause and the way to convert the file.
+//! Recognizes input that was exported by other programs, so that `import` errors can explain the problem and how to
+//! convert the file.
 
 use std::collections::BTreeMap;
 
@@ -41,7 +42,8 @@ const OTHER_NAMES: [(&str, &[&str]); 13] = [
     ("erased", &[]),
 ];
 
-/// Field names that could be either a stream version or a global position.
+/// Field names that other programs use for either a stream version or a global position, so that no single rename can
+/// be suggested.
 const COUNTERS: [&str; 9] = [
     "seq",
     "seqid",
@@ -73,7 +75,8 @@ pub(super) fn unknown_field(name: &str) -> String {
     describe(name, remedy_for(name))
 }
 
-/// Returns a more helpful error than the parser's for an invalid object, if the cause can be recognized.
+/// Tries to recognize why the JSON object `text` is invalid, and returns a message that is more helpful than the JSON
+/// parser's error.
 pub(super) fn invalid_object(text: &str) -> Option<String> {
     if text.contains(r#"\\""#) && serde_json::from_str::<IgnoredAny>(text).is_err() {
         return has_only_doubled_backslashes(text.as_bytes()).then(|| {
@@ -211,7 +214,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn aliases_are_normalized_and_map_to_known_fields() {
+    fn field_name_alias_table_has_only_normalized_aliases_and_valid_target_fields() {
         for (field, others) in OTHER_NAMES {
             assert_eq!(known(field), Some(field));
             assert!(others.iter().all(|other| letters(other) == *other), "{others:?}");

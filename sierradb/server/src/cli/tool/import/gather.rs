@@ -63,7 +63,8 @@ pub(in crate::cli::tool) struct Batch {
     pub(in crate::cli::tool) is_last: bool,
     /// Whether any event in the batch has a generated id.
     pub(in crate::cli::tool) has_made_ids: bool,
-    /// The number of erasure notices that were skipped.
+    /// The number of erasure notices (events that the server appends after an `EERASE`) that were left out of this
+    /// batch.
     pub(in crate::cli::tool) notices: u64,
     /// Warnings to print before the batch is stored.
     pub(in crate::cli::tool) warnings: Vec<String>,
@@ -158,8 +159,8 @@ impl Gatherer {
         !self.batch.is_full() || self.send().await
     }
 
-    /// Parses one JSON object. Returns `None` for an erasure notice, which is not imported: the server appends new
-    /// notices when the import erases the events.
+    /// Parses one JSON object. Returns `None` for an erasure notice (an event that the server appends after an
+    /// `EERASE`). Notices are not imported, because the server appends new ones when the import repeats the erasures.
     fn parse(&mut self, found: &RawObject) -> Result<Option<Line>, String> {
         let RawObject { line, nth, text } = found;
         let Rules { name, keys, .. } = &mut self.rules;
@@ -172,8 +173,9 @@ impl Gatherer {
                 self.batch.notices += u64::from(line.has_notice_name());
                 return Ok(None);
             }
-            // This is a client's own event in a stream of erasure notices. Skipping the notices shifts that stream's
-            // versions, so this event cannot keep its version.
+            // A client appended this event to a stream that also contains the server's erasure notification events. The
+            // import omits those notifications, which shifts the stream's versions, so this event cannot keep its
+            // version.
             line.version = None;
         }
         self.choose_key(&mut line)?;
@@ -181,7 +183,8 @@ impl Gatherer {
         Ok(Some(line))
     }
 
-    /// Adds the placeholders for the versions below `before`. Returns false if the receiver was dropped.
+    /// Adds one placeholder event for each trimmed stream version below `before`. Returns false if the receiver of the
+    /// batches was dropped.
     async fn add_placeholders(&mut self, line: &Line, before: u64) -> bool {
         self.close();
         let size_bytes = line.size_bytes();
@@ -268,8 +271,8 @@ impl Append {
         Some(PartitionId::of_key(first.partition_key, partition_count))
     }
 
-    /// Returns whether the append needs `EWRITE`: an event has tags, or a name that other commands would parse as an
-    /// option.
+    /// Returns whether the append must be sent as `EWRITE`. That is the case if an event has tags, or has an event name
+    /// or stream id that `EAPPEND` or `EMAPPEND` would parse as an option keyword.
     pub(in crate::cli::tool) fn needs_write(&self) -> bool {
         self.lines.iter().any(|Line { event, tags, .. }| {
             let is_option = |word: &&str| {
@@ -280,7 +283,7 @@ impl Append {
         })
     }
 
-    /// Returns whether this append must follow the previous one in ordered reads.
+    /// Returns whether `EALL ORDERED` must return this append after the append that precedes it in the input.
     pub(in crate::cli::tool) fn is_ordered(&self) -> bool {
         self.lines.first().is_some_and(|line| line.is_ordered)
     }

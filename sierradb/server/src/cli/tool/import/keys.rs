@@ -36,8 +36,8 @@ impl Keys {
         }
     }
 
-    /// Returns the partition key to store for an event whose key in the input is `key`. The two differ only with
-    /// `--rekey`.
+    /// Returns the partition key to store for an event whose key in the input is `key`. Without `--rekey`, returns
+    /// `key` unchanged.
     pub(super) fn converted(&self, stream: &StreamId, key: Uuid) -> Result<Uuid, String> {
         if self.converts && rule_of(stream, key).is_some() {
             return self.default_of(stream);
@@ -50,7 +50,8 @@ impl Keys {
         let own = *self.rule.as_ref().ok()?;
         let other = rule_of(stream, key).filter(|rule| *rule != own)?;
         // A dump does not show whether a partition key was the default or was passed explicitly, so the advice covers
-        // both cases. Applications often pass `KEY 7` for `order-{7}`, and would not find that stream after `--rekey`.
+        // both cases. `--rekey` is wrong for explicit keys: an application that passes `KEY 7` for `order-{7}` would no
+        // longer find that stream.
         let remedy = match other {
             KeyRule::Braces => {
                 "If your applications name these keys, nothing needs to change. Otherwise, import into a database with \
@@ -69,7 +70,8 @@ impl Keys {
     }
 }
 
-/// Parses a key rule's name. Older servers report none, and derive keys from the whole stream id.
+/// Parses the key rule name from `INFO`. A missing name means `WholeName`, because older servers report no rule and
+/// derive partition keys from the whole stream id.
 fn rule_named(name: Option<&str>) -> Result<KeyRule, String> {
     name.map_or(Ok(KeyRule::WholeName), |name| {
         KeyRule::named(name).ok_or_else(|| format!("this version does not support '{name}'"))

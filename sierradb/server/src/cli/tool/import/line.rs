@@ -20,7 +20,7 @@ use crate::cli::tool::time::{not_seconds, parse_time};
 /// The event name of placeholders: empty events that an import stores in place of trimmed events.
 const PLACEHOLDER_NAME: &str = "sierradb.trimmed";
 
-/// The fields of a line that describes a trim.
+/// The only fields allowed in an input line that describes a trimmed stream, that is, a line with `trimmed_before`.
 const TRIM_FIELDS: [&str; 4] = ["stream_id", "partition_key", "timestamp", "trimmed_before"];
 
 /// Whether an event is kept, erased or trimmed after it is stored.
@@ -51,7 +51,8 @@ pub(in crate::cli::tool) struct Line {
     /// The event's tags, sorted and without duplicates, as the server returns them.
     pub(in crate::cli::tool) tags: Vec<Bytes>,
     pub(in crate::cli::tool) kind: Kind,
-    /// Whether the event must follow the previous line in ordered reads, even across partitions.
+    /// Whether `EALL ORDERED` must return this event after the event on the previous input line, even if the two are in
+    /// different partitions.
     pub(in crate::cli::tool) is_ordered: bool,
     /// The event's partition and sequence in the dumped database.
     pub(in crate::cli::tool) position: Option<(u16, u64)>,
@@ -142,14 +143,16 @@ impl Line {
         !(self.event.payload.is_empty() && self.event.metadata.is_empty() && self.tags.is_empty())
     }
 
-    /// Returns whether the event is in a stream where the server writes the erasure notices for its partition key.
+    /// Returns whether the event belongs to a `sierradb.erased.<partition key>` stream, in which the server records
+    /// erasures for the event's partition key.
     pub(super) fn is_in_notice_stream(&self) -> bool {
         let rest = self.event.stream_id.as_str().strip_prefix(NOTICE_NAME);
         let key = rest.and_then(|rest| rest.strip_prefix('.')?.split('.').next());
         key.is_some_and(|key| parse_uuid(key.as_bytes()) == Some(self.partition_key))
     }
 
-    /// Returns whether the event has the name of an erasure notice.
+    /// Returns whether the event is named `sierradb.erased`, like the notification events that the server appends after
+    /// an `EERASE`.
     pub(super) fn has_notice_name(&self) -> bool {
         self.event.event_name.as_str() == NOTICE_NAME
     }
@@ -207,7 +210,8 @@ fn switch(fields: &Fields<'_>, name: &str) -> Result<bool, String> {
     }
 }
 
-/// Returns the dumped partition and sequence. Invalid values are ignored, because the server assigns new ones.
+/// Returns the partition and sequence that the event had in the dumped database. Invalid values give `None` instead of
+/// an error, because the server assigns a new position anyway.
 fn position(fields: &Fields<'_>) -> Option<(u16, u64)> {
     let partition = fields.get("partition_id")?.parse().ok()?;
     Some((partition, fields.get("partition_sequence")?.parse().ok()?))
@@ -268,7 +272,8 @@ fn tags(fields: &Fields<'_>) -> Result<Vec<Bytes>, String> {
     Ok(tags)
 }
 
-/// Returns the bytes of a field or its base64 variant. A string is decoded, and any other JSON is kept verbatim.
+/// Returns the bytes of the field `name`, or of its base64 alternative `in_base64`. If `name` is a JSON string, the
+/// result is the unescaped text. Any other JSON value is kept verbatim.
 fn bytes(fields: &Fields<'_>, [name, in_base64]: [&str; 2]) -> Result<Bytes, String> {
     match (fields.get(name), fields.get(in_base64)) {
         (None, None) => Ok(Bytes::new()),

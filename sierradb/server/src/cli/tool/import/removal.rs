@@ -1,7 +1,7 @@
 //! Trims the placeholder events of an import, and erases the events that the input marks as erased.
 //!
-//! Both steps run after each batch. They cover every stored event of the batch, even if an earlier import stored it, so
-//! repeating an interrupted import completes its trims and erasures.
+//! The trims and erasures run after each batch. They also apply to events of the batch that an earlier import had
+//! already stored, so repeating an interrupted import completes them.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -69,7 +69,7 @@ pub(super) struct Remover<'a> {
     server: &'a ServerArgs,
     peer: Option<Peer>,
     has_checked_trim: bool,
-    /// The warnings about feature flags that have not been printed yet.
+    /// The warnings that trimming and erasing will enable a feature flag. Each is cleared once it has been printed.
     trim_warning: Option<String>,
     erase_warning: Option<String>,
     pub(super) unerased: Option<Unerased>,
@@ -186,8 +186,8 @@ impl<'a> Remover<'a> {
         by_key.iter().zip(replies).try_for_each(|(it, reply)| self.check_erasure(it.len(), reply))
     }
 
-    /// Sorts `events` and drops those that are already erased, because erasing them again could append a duplicate
-    /// notice.
+    /// Sorts `events` and removes the events that are already erased, because erasing them again could make the server
+    /// append a duplicate `sierradb.erased` event.
     async fn not_erased(
         &mut self,
         mut events: Vec<(Uuid, Uuid)>,

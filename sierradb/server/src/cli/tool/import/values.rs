@@ -29,8 +29,8 @@ struct Open {
     depth: u64,
     is_in_text: bool,
     is_escaped: bool,
-    /// At the first line break after this offset, the text is checked to still be a valid JSON prefix. The offset
-    /// doubles after each check, so a missing brace is found early at little cost.
+    /// The offset at which to next check that the object so far is a valid prefix of JSON. The check runs at the
+    /// following line break. The offset doubles after each check, so a missing brace is found early at little cost.
     next_try: usize,
 }
 
@@ -114,7 +114,8 @@ impl Values {
         Ok(line.map(open))
     }
 
-    /// Returns the error for text that is not an object, or `None` if more text is needed to quote it.
+    /// Returns the error for input at offset `from` that is not a JSON object. Returns `None` if too little input has
+    /// arrived to quote it in the error message.
     fn no_object(&self, from: usize, is_end: bool) -> Option<Fault> {
         let rest = self.text.get(from..).unwrap_or_default();
         if !is_end && rest.len() < 4 * QUOTED_CHARACTERS && !rest.contains(&b'\n') {

@@ -25,7 +25,7 @@ enum Subject {
     Escapes,
 }
 
-/// Tracks the warnings already given and the last line of each stream.
+/// Tracks which kinds of import warning were already printed, and the most recent input line of each stream.
 pub(super) struct Warnings {
     versions: Versions,
     given: BTreeSet<Subject>,
