@@ -328,7 +328,8 @@ pub(crate) async fn run_and_tell(
     ended.unwrap_or(Ok(()))
 }
 
-/// Starts this server's part of a cluster, or opens the database of a single server.
+/// Starts the cluster node, or opens the single-node database if no cluster is configured. Returns the store and this
+/// server's peer id.
 async fn open_store(
     io: &Io,
     config: &mut Config,

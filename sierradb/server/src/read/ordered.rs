@@ -34,8 +34,8 @@ struct Part {
     events: Vec<TimedEvent>,
     /// The sequence at which to continue.
     read_to: u64,
-    /// The number of trimmed events that a search skipped. Without a filter, they are counted from the gaps in the
-    /// sequences instead.
+    /// The number of trimmed events that a filtered read skipped. This is 0 for an unfiltered read, whose trimmed
+    /// events are counted from the gaps in the sequences.
     trimmed: u64,
 }
 
@@ -66,7 +66,8 @@ impl Ordered<'_> {
             if meter.is_short() {
                 break (next, has_more);
             }
-            // If the page has events, return them. The next request will hit the error again.
+            // Report a read error only if the page is empty. Otherwise return the events read so far, and let the next
+            // request hit the error again.
             if page.items() == 0 {
                 filled.map_err(errors::of_read)?;
             }
@@ -114,8 +115,8 @@ impl Ordered<'_> {
         Ok(horizon)
     }
 
-    /// Moves `sources` to `next` after a merge that found nothing, and waits for events from there on. Returns false if
-    /// the request must reply instead.
+    /// Advances `sources` to the positions in `next` after a merge that found no events, and waits for new events.
+    /// Returns true to merge again, or false to reply with the empty page.
     async fn wait(
         &self,
         sources: &mut Sources,
@@ -217,9 +218,9 @@ impl Ordered<'_> {
             passed.add(partition, range.start..read_to, trimmed);
             if let Some(time) = time {
                 tokio::task::yield_now().await;
-                // Stop on timeout only after a search step that found no match, which has advanced the position. The
-                // next request must find each partition's first match again, so stopping after any other step could
-                // prevent progress forever.
+                // When the search time is over, stop only after a step that found no match, because such a step
+                // advances the cursor. Matches that are not on the page yet must be found again by the next request, so
+                // stopping after a match could make every request repeat the same work.
                 if is_unfinished && time.is_over(&self.reader.io) {
                     return Ok(false);
                 }
@@ -228,7 +229,7 @@ impl Ordered<'_> {
         Ok(true)
     }
 
-    /// Returns the next events or matches of a partition.
+    /// Reads the next events of a partition within `range`. With a filter, returns only the matching events.
     async fn read_one(&self, partition: PartitionId, range: ReadRange) -> Result<Part, ReadError> {
         let Some(search) = self.plan.search.as_deref() else {
             let store = &self.reader.database;

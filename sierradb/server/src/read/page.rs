@@ -66,7 +66,7 @@ impl Page {
         self.prepend(|sink, events| head.write_start(sink, events, trimmed))
     }
 
-    /// Puts `head` before the items, and returns the reply.
+    /// Writes the reply header in front of the items by calling `head` with the item count, and returns the reply.
     pub(super) fn prepend(self, head: impl FnOnce(&mut Encoder<'_>, usize)) -> BytesMut {
         let Self { mut bytes, dialect, items, .. } = self;
         let mut before = encoded(dialect, |sink| head(sink, items));

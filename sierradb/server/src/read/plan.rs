@@ -15,7 +15,7 @@ use crate::base::limits::SEARCH_TIME_MS;
 use crate::base::metrics::Metrics;
 use crate::data::store::Store;
 
-/// The parts of the server that reads use.
+/// The server state that read commands need.
 pub(crate) struct Reader {
     pub(crate) io: Io,
     pub(crate) database: Store,

@@ -111,8 +111,9 @@ impl Pull<'_> {
             {
                 return Err(errors::of_read(error));
             }
-            // Look for start positions beyond the end. A filtered read wakes for every new event, so it repeats the
-            // lookup only if the last lookup found such a position. Cursors were already checked by `refuse_ahead`.
+            // Look for sources whose start position is beyond the end of their stream or partition. A filtered read
+            // wakes for every new event, so it repeats this lookup only if the previous lookup found such a source.
+            // `refuse_ahead` has already checked reads that start from a cursor.
             let may_be_ahead = std::mem::take(&mut is_first) || !is_search || !ahead.is_empty();
             if may_be_ahead && !matches!(plan.start, Start::Cursor { .. }) {
                 // A source that has advanced cannot be beyond its end.
@@ -121,7 +122,8 @@ impl Pull<'_> {
             }
             // A position beyond the end may never be reached, so shorten the wait and report it soon.
             let wait = if ahead.is_empty() { block_ms } else { block_ms.map(shortened) };
-            // Only the wait may be cancelled, not the read, which has already advanced the positions.
+            // The timeout covers only the wait. Cancelling a read would lose events, because reading advances the
+            // positions.
             match time_left(io, wait, plan.received).filter(|_| is_empty && plan.count > 0) {
                 Some(left)
                     if wait_at_most(reader, sources, left).await.map_err(errors::of_read)? => {}

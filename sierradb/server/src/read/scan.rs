@@ -25,7 +25,7 @@ const HEAD_ROOM: usize = 64;
 /// The approximate encoding overhead of one event in a reply.
 const EVENT_WORDS_BYTES: usize = 256;
 
-/// The initial, empty range of seen positions. The first event replaces both bounds.
+/// The initial value of `Writer::seen`: an empty range whose bounds are both replaced when the first event is visited.
 const NOTHING_SEEN: Range<u64> = Range { start: u64::MAX, end: 0 };
 
 /// The stream or partition to scan.
@@ -48,7 +48,8 @@ impl Source {
         }
     }
 
-    /// Returns the end of the source if `start` is beyond its next event.
+    /// If `start` is greater than the position of the next event to be appended, returns where the stream or partition
+    /// ends.
     async fn find_ahead(&self, database: &Store, start: u64) -> Option<Ahead> {
         let source = sierradb::Source::new(self.partition(), self.subject(), start);
         ahead::find(database, std::iter::once(&source)).await.pop()
@@ -66,7 +67,7 @@ pub(crate) struct Scan {
     pub(crate) dialect: Dialect,
     /// Deliberate bug: a truncated reply reports `has_more` as false.
     pub(crate) ends_early: MutantFlag,
-    /// Deliberate bug: the reply lacks the entry `trimmed`.
+    /// Deliberate bug: the reply omits the count of trimmed events.
     pub(crate) hides_trimmed: MutantFlag,
 }
 
@@ -91,9 +92,9 @@ impl Scan {
         let mut bytes = BytesMut::new();
         let is_stream = matches!(source, Source::Stream(..));
         let mut writer = Writer::new(&mut bytes, *fields, dialect, is_stream, meter);
-        // Counting trimmed events after the last visible event requires looking up the end before the read. A stream
-        // ends with trimmed events only if it is fully trimmed, so a stream scan does that lookup only after an empty
-        // read.
+        // To count the trimmed events that follow the last visible event, the source's end position must be looked up
+        // before the read. A stream has such events only if it is fully trimmed, so a stream scan skips the lookup at
+        // first, and repeats the read with it if the result is empty.
         let (mut needs_end, mut end) = (!is_stream && database.may_have_trims(), 0);
         let mut visited = loop {
             if needs_end {
@@ -149,8 +150,8 @@ pub(crate) fn from_cache(
     let mut bytes = BytesMut::new();
     let mut writer = Writer::new(&mut bytes, fields, dialect, true, meter);
     match reader.database.local().try_visit_stream(partition, stream_id, range, &mut writer) {
-        // Leave an empty result to the full scan, which reports a start beyond the stream's end and counts trimmed
-        // events.
+        // Fall back to `Scan::run` for an empty result, because only that path counts trimmed events and reports a
+        // start position beyond the stream's end.
         Immediate::Done(visited)
             if visited.events == 0 && (range.start > 0 || reader.database.may_have_trims()) =>
         {
@@ -192,7 +193,7 @@ struct Writer<'a> {
     meter: &'a mut Meter,
     /// The size of the events that were dropped for lack of output memory.
     left_out: usize,
-    /// Whether positions are versions instead of sequences.
+    /// Whether a stream is scanned, so that positions are stream versions instead of partition sequences.
     is_stream: bool,
     /// The range of versions or sequences spanned by the events visited so far.
     seen: Range<u64>,

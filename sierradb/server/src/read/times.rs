@@ -13,10 +13,10 @@ use sierradb_protocol::PartitionId;
 
 use crate::base::limits::{TIME_RUN_EVENTS, TIME_RUNS_KEPT};
 
-/// The subject of a search: a stream by version, or a partition by sequence.
+/// The stream or partition in which a timestamp is searched for.
 pub(crate) type Searched = (PartitionId, Subject);
 
-/// The position at which a search starts, and the latest timestamp before it in milliseconds.
+/// The position at which a timestamp search starts, and the maximum timestamp of all earlier events, in milliseconds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct Start {
     pub(crate) next: u64,

@@ -61,9 +61,9 @@ pub(crate) struct Shared {
     pub(crate) times: Times,
     /// The memory budget for in-flight appends.
     pub(crate) budget: Budget,
-    /// The slots for long requests that are being received.
+    /// The permits that limit how many large requests are received concurrently.
     pub(crate) uploads: Uploads,
-    /// The memory for the large filters of subscriptions and reads.
+    /// The memory budget for the large filters of subscriptions and reads.
     pub(crate) filters: Filters,
     /// The rate limiter for log warnings about likely client mistakes.
     pub(crate) mistakes: Mistakes,

@@ -9,15 +9,15 @@ use std::task::Context;
 
 use crate::base::limits::{GATHER_REPLY_BYTES, GATHER_TURNS};
 
-/// Counts the scheduler turns for which a connection's replies have been held back.
+/// Counts how often a connection's task has yielded to the scheduler instead of writing its pending replies.
 #[derive(Debug, Default)]
 pub(crate) struct Gather {
     turns: usize,
 }
 
 impl Gather {
-    /// Returns whether to delay writing the pending replies for another scheduler turn, so that the replies to appends
-    /// in flight can share the write. If so, reschedules the task.
+    /// Returns whether the task should yield once more before it writes the pending replies, so that the replies to
+    /// appends in flight can join the same socket write. If so, reschedules the task.
     pub(crate) fn waits(
         &mut self,
         context: &Context<'_>,
@@ -62,7 +62,7 @@ mod tests {
     }
 
     #[test]
-    fn small_replies_wait_a_bounded_number_of_turns_for_appends_in_flight() {
+    fn small_replies_are_delayed_for_a_bounded_number_of_polls_while_appends_are_in_flight() {
         let mut gather = Gather::default();
         for _ in 0..3 {
             for _ in 0..GATHER_TURNS {
@@ -82,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn writing_replies_resets_the_count_of_turns_spent_waiting_to_batch_them() {
+    fn writing_replies_resets_the_batching_delay_counter() {
         let mut gather = Gather::default();
         assert!(waits(&mut gather, 200, 1) && !waits(&mut gather, 200, 0));
         for _ in 0..GATHER_TURNS {

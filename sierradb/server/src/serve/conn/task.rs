@@ -92,7 +92,7 @@ struct ConnectionTask {
     /// The connection's upload slot, which it needs to receive a large request.
     upload: Upload,
     gather: Gather,
-    /// While the node's append budget is exhausted, resolves when some of it is freed.
+    /// A future that resolves when some of the node's append budget is freed. Set only while that budget is exhausted.
     freed: Option<Pin<Box<OwnedNotified>>>,
     /// Whether buffered requests may have been left unprocessed because the append budget was exhausted.
     was_refused: bool,
@@ -204,8 +204,8 @@ impl ConnectionTask {
     fn may_receive(&mut self, context: &mut Context<'_>) -> bool {
         let is_due = self.session.takes_requests();
         let decoder = self.connection.decoder();
-        // Include the not yet received bytes of the next request only if that request can start. While an earlier
-        // request is waiting, the connection reads at most `READ_AHEAD_BYTES` ahead.
+        // Count the bytes that are still missing from the next request only if the session can start that request.
+        // Otherwise the connection buffers at most `READ_AHEAD_BYTES`, so it needs no more memory.
         let bytes = decoder.buffered() + if is_due { decoder.missing() } else { 0 };
         let had_place = self.upload.has_place();
         let place = self.upload.poll(&self.shared.io, &self.shared.uploads, bytes, context);
@@ -254,8 +254,9 @@ impl ConnectionTask {
         }
     }
 
-    /// Ends all subscriptions, including any that just began, once the client has closed its side, or after `QUIT` or a
-    /// protocol error. During shutdown they are left to send their final message instead.
+    /// Ends all of the connection's subscriptions, even newly started ones, after the client has closed its sending
+    /// side, sent `QUIT` or caused a protocol error. A server shutdown does not end them here, so that they can send
+    /// their final message.
     fn end_subscriptions(&mut self) {
         let is_last_answer = self.session.is_closing() && self.stopping.is_some();
         if mutant!(self.shared.io, subscription_leaked) {

@@ -25,7 +25,7 @@ pub(crate) struct Tls {
     io: Io,
     config: TlsConfig,
     state: Mutex<AcceptorState>,
-    /// Handshakes that failed, and plain connections that were turned away.
+    /// The number of failed TLS handshakes and refused plaintext connections.
     pub(crate) refused: Counter,
 }
 
@@ -64,7 +64,7 @@ impl Tls {
         Ok(tls)
     }
 
-    /// The period in which the certificate in use is valid.
+    /// Returns the validity period of the loaded certificate.
     pub(crate) fn validity(&self) -> Validity {
         self.lock().acceptor.validity()
     }
@@ -157,7 +157,7 @@ impl Tls {
         Ok(())
     }
 
-    /// A warning if the certificate in use is invalid now.
+    /// Returns a warning message if the loaded certificate has expired or is not valid yet.
     fn invalidity(&self) -> Option<String> {
         let fault = self.fault_of(self.validity())?;
         Some(format!(
@@ -196,8 +196,8 @@ impl Tls {
     }
 }
 
-/// Sends the refusal and discards further input. Closing a socket with unread bytes resets the connection, and the
-/// client could miss the error.
+/// Sends the TLS-required error to a plaintext client, and then discards its input. Closing a socket with unread bytes
+/// would reset the connection, and the client could miss the error.
 async fn turn_away(mut stream: Box<dyn Stream>) {
     if stream.write_all(REFUSAL).await.is_ok() && stream.shutdown().await.is_ok() {
         let mut ignored = [0; 512];

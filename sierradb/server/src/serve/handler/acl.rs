@@ -1,4 +1,4 @@
-//! ACL: shows and changes users.
+//! Handles the `ACL` subcommands, which list and modify users and their permissions.
 
 use bytes::Bytes;
 use sierradb_protocol::command::{

@@ -129,8 +129,8 @@ pub(crate) struct Drafting {
     partition_hash: u16,
     is_strict: bool,
     needs_id: bool,
-    /// If `append.strict_keys` is set, the key rule with which each append's partition key must be derived from its
-    /// stream ids.
+    /// The database's key rule if `append.strict_keys` is set. An append's partition key must then equal the key that
+    /// this rule derives from each of its stream ids.
     strict_keys: Option<KeyRule>,
     forgets_ids: MutantFlag,
 }
@@ -174,7 +174,8 @@ impl Drafting {
         events: impl ExactSizeIterator<Item = AppendEvent>,
         mut next_id: impl FnMut() -> Uuid,
     ) -> Result<Transaction, Refusal> {
-        // `collect` would allocate room for four events, but there is nearly always only one.
+        // Allocate the exact capacity. `collect` would allocate room for at least four events, although most appends
+        // have only one.
         let mut drafts = Vec::with_capacity(events.len());
         for event in events {
             drafts.push(self.draft(event, &mut next_id)?);

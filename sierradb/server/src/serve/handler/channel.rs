@@ -98,8 +98,8 @@ fn has_key_option(name: &[u8], stream_id: &StreamId) -> bool {
     options.windows(OPTION.len()).any(|it| it.eq_ignore_ascii_case(OPTION))
 }
 
-/// Refuses a channel that starts beyond the next event, because a pub/sub message cannot warn that events will be
-/// skipped.
+/// Refuses a channel whose start position is beyond the next event to be appended. The subscriber would miss the events
+/// in between, and the pub/sub format has no way to warn about that.
 async fn refuse_ahead(database: &Store, form: &Form, sources: &Sources) -> Result<(), Refusal> {
     match (ahead::find(database, sources.iter()).await.first(), form.channel()) {
         (Some(ahead), Some(channel)) => {

@@ -20,7 +20,7 @@ pub(crate) fn get(caller: &Caller<'_>, patterns: &[Bytes]) -> Reply {
     Reply::Tree(Value::Map(entries.collect()))
 }
 
-/// Whether there is a setting of this name.
+/// Returns whether `name` is one of the settings that `CONFIG GET` reports.
 pub(crate) fn is_known(shared: &Shared, name: &str) -> bool {
     settings(shared).contains_key(name)
 }

@@ -173,8 +173,9 @@ pub(crate) fn config_set(caller: &Caller<'_>, settings: &[(Bytes, Bytes)]) -> Re
     }
 }
 
-/// Requires the whole `admin` category for changing `trim.grace_ms`. A short grace period makes the trims of all users
-/// final, so the permission for `CONFIG SET` is not enough.
+/// Checks that `user` may run every command in the `admin` category, which is required to change `trim.grace_ms`.
+/// Permission for `CONFIG SET` is not enough, because shortening the grace period can make other users' trims
+/// irreversible.
 fn judge_grace(user: Option<&User>) -> Result<(), Refusal> {
     let user = user.ok_or(Refusal::NotLoggedIn)?;
     find_category("admin").into_iter().flatten().try_for_each(|it| rights::judge_name(user, it))

@@ -17,7 +17,8 @@ use crate::serve::session::order::Touches;
 use crate::serve::session::{Reply, Work};
 use crate::serve::shared::Shared;
 
-/// The data that a command accesses, computed once and used for both ordering and dispatch.
+/// The data that a command accesses. It is computed once per request, and used both to detect conflicts with other
+/// pipelined requests and to call the handler.
 pub(crate) enum Target {
     /// An append, with its partition key and the partition that it writes to.
     Append(AppendKey, PartitionId),
@@ -25,7 +26,7 @@ pub(crate) enum Target {
     Transaction(Box<Multi>, Option<PartitionId>),
     /// A read of this partition.
     Read(PartitionId),
-    /// A read of any partition.
+    /// A read that is not limited to one known partition.
     ReadAny,
     /// The command does not affect other requests.
     Nothing,
@@ -50,7 +51,7 @@ impl Target {
     }
 }
 
-/// Resolves the scope of a command to its key and partition.
+/// Returns the data that `command` accesses, with its partition key and partition where it has them.
 pub(crate) fn target(shared: &Shared, command: &AnyCommand) -> Target {
     let database = &shared.database;
     let append = |key: AppendKey| {

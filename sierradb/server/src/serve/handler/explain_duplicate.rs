@@ -41,7 +41,7 @@ impl Given {
         Self::of_write(shared, user, partition_key, events)
     }
 
-    /// As [`Given::of`], for events with tags.
+    /// Like [`Given::of`], but takes the events of an `EWRITE`, which can have tags.
     pub(super) fn of_write(
         shared: &Arc<Shared>,
         user: Option<&Arc<User>>,

@@ -12,9 +12,9 @@ use crate::serve::pubsub::Form;
 use crate::serve::session::{Prepared, Reply, Work};
 use crate::serve::subscription::window::Window;
 
-/// Client libraries that treat every `subscribe` or `message` push as pub/sub: node-redis crashes, and ioredis matches
-/// replies to the wrong requests. redis-rs is affected too, but is not listed because sierradb-client 0.3.1 identifies
-/// itself only as redis-rs and expects `message`.
+/// The client libraries that get `PushKind::Event` by default, because they mistake every `subscribe` or `message` push
+/// for pub/sub: node-redis then crashes, and ioredis matches replies to the wrong requests. redis-rs makes the same
+/// mistake but is not listed, because sierradb-client 0.3.1 identifies itself as redis-rs and expects `message`.
 const EVENT_LIBRARIES: [&str; 2] = ["node-redis", "ioredis"];
 
 /// Chooses the push type of a subscription from the request and the client's library.

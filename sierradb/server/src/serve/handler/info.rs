@@ -67,7 +67,7 @@ pub(crate) fn info(caller: &Caller<'_>, sections: &[Bytes]) -> Work {
     Work::Read { future: Box::pin(future), partition: None }
 }
 
-/// DBSIZE: the number of streams in the buckets that this node holds.
+/// Runs `DBSIZE`, which returns the number of streams in the buckets that this node stores.
 pub(crate) fn db_size(caller: &Caller<'_>) -> Work {
     let shared = Arc::clone(caller.shared);
     let future = async move {
@@ -99,7 +99,7 @@ struct Report<'a> {
     now: Mono,
     usage: Usage,
     stats: Stats,
-    /// `None` if the streams have not been counted.
+    /// The number of streams, or `None` if the count was not requested, failed or timed out.
     streams: Option<u64>,
 }
 
@@ -293,7 +293,8 @@ impl Report<'_> {
         text.line("live_events", buckets.iter().map(|b| b.live_events).sum::<u64>());
         text.line("live_index_bytes", buckets.iter().map(|b| b.live_index_bytes).sum::<u64>());
         text.line("disk_free_bytes", self.stats.disk_free_bytes);
-        // A node may hold only some buckets, so an index into `buckets` is not a bucket id.
+        // Get the corrupt locations with their bucket ids from the database. An index into `buckets` is not a bucket
+        // id, because a node may store only some buckets.
         let places = self.shared.database.local().damaged_places();
         text.line("quarantined", places.len());
         for (nth, (bucket_id, place)) in places.iter().take(INFO_DAMAGED_PLACES).enumerate() {

@@ -15,11 +15,11 @@ use crate::serve::session::Reply;
 
 /// A read that may produce a long reply and is safe to retry.
 pub(crate) trait LongRead: Send + Sync + 'static {
-    /// Performs the read, discarding any data that `meter` does not allow.
+    /// Performs the read. If `meter` runs out of output memory, the reply may be incomplete, and the read is retried.
     fn read(&self, meter: &mut Meter) -> impl Future<Output = Reply> + Send;
 }
 
-/// An encoded reply and the leases for its memory.
+/// An encoded reply, with the leases that reserve its memory in the server's output budget.
 #[derive(Debug)]
 pub(crate) struct Long {
     pub(crate) bytes: BytesMut,
@@ -62,7 +62,7 @@ pub(super) fn admit(meter: &mut Meter, reply: Result<Reply, Refusal>) -> Reply {
     }
 }
 
-/// Attaches the leases of `meter` to its reply, so that they are held until the reply is sent.
+/// Moves the output memory reserved by `meter` into `reply`, so that it stays reserved until the reply is sent.
 pub(super) fn finish(meter: Meter, reply: Reply) -> Reply {
     match reply {
         Reply::Encoded(bytes) if !meter.leases.is_empty() => {

@@ -54,7 +54,8 @@ pub(super) fn streams(caller: &Caller<'_>, command: EStreams) -> Work {
     start(caller, Request::Streams(command, caller.state.dialect))
 }
 
-/// Builds the search of a read or a subscription, if there is memory for its filter.
+/// Builds the search for the filter of a read or subscription. Fails if the server's memory budget for filters is
+/// exhausted.
 pub(super) fn hold(caller: &Caller<'_>, filter: &Filter) -> Result<HeldSearch, Refusal> {
     mistakes::check_selectors(caller, filter.alternatives.iter());
     caller.shared.filters.hold(filter)

@@ -59,8 +59,8 @@ impl Find {
         }
     }
 
-    /// Searches all events with the requested id for one that `user` may read, in the order of
-    /// [`sierradb::Database::read_event`].
+    /// Returns the first event with the requested id that `user` may read. Several partitions can contain the same id,
+    /// and they are tried in the same order as in [`sierradb::Database::read_event`].
     async fn find_another(&self, user: &User) -> Result<Option<EventRecord>, ReadError> {
         let Shared { io, database, denials, .. } = &*self.shared;
         if mutant!(io, own_event_hidden) {

@@ -67,7 +67,8 @@ async fn find(
     let is_limited = reader.is_some();
     let mut look =
         Look { by_version, reader, time_ms, next, latest_ms, with_trimmed: true, found: None };
-    // Start with a small batch: the result is often near, and each event may cost a disk read.
+    // Start with a small batch, because the matching event is often close to the start position and each event may cost
+    // a disk read.
     let mut count = FIRST_TIMES_READ;
     loop {
         let begin = look.next;

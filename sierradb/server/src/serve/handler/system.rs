@@ -23,7 +23,7 @@ pub(crate) fn ping(caller: &mut Caller<'_>, message: Option<Bytes>) -> Reply {
     message.map_or(Reply::Word("PONG"), Reply::bulk)
 }
 
-/// TIME: seconds and microseconds since 1970.
+/// Runs `TIME`, which returns the Unix time as seconds and microseconds.
 pub(crate) fn time(caller: &Caller<'_>) -> Reply {
     let micros = caller.shared.io.clock().wall_ns() / 1_000;
     let part = |number: u64| Value::Bulk(number.to_string().into());

@@ -18,7 +18,8 @@ use crate::serve::session::{Answer, Work};
 use crate::serve::shared::Shared;
 use crate::services::users::User;
 
-/// The partition key of a write. If the request gives none, all streams that it names must have the same default key.
+/// Returns the partition key of an `EWRITE`. If the request specifies no key, all of its streams must have the same
+/// default key.
 pub(super) fn key_of(rule: KeyRule, command: &EWrite) -> Result<AppendKey, Refusal> {
     match &command.key {
         Some(Key::Uuid(key)) => return Ok(AppendKey::Chosen(*key)),
@@ -142,7 +143,7 @@ fn checked_streams(command: &EWrite) -> impl Iterator<Item = &StreamId> {
     })
 }
 
-/// Estimates the memory that a write holds until it is answered.
+/// Estimates the bytes of memory that an `EWRITE` occupies while it is in flight.
 fn size_bytes(command: &EWrite) -> usize {
     let values =
         |list: &[Bytes]| list.iter().map(|it| it.len() + size_of::<Bytes>()).sum::<usize>();

@@ -18,7 +18,7 @@ use crate::base::limits::{APPENDS_LEAST_BYTES, MAX_APPEND_BYTES_IN_WORK, QUEUED_
 pub(crate) struct Budget {
     max_bytes: usize,
     used: AtomicUsize,
-    /// The part of `used` that is queued for `EXEC`.
+    /// The bytes within `used` that belong to commands queued between `MULTI` and `EXEC`.
     queued: AtomicUsize,
     freed: Arc<Notify>,
 }
@@ -105,7 +105,7 @@ mod tests {
         assert_eq!(budget.used.load(Ordering::Relaxed), 0);
     }
 
-    /// The limit for commands queued for `EXEC`.
+    /// The maximum total size of the commands queued between `MULTI` and `EXEC`.
     const MAX_QUEUED_BYTES: usize = MAX_APPEND_BYTES_IN_WORK / QUEUED_PART;
 
     #[test]

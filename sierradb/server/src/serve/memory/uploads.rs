@@ -27,7 +27,7 @@ pub(crate) struct Uploads {
     waiting: Arc<AtomicUsize>,
 }
 
-/// The size class of a request, which determines the slot that it needs.
+/// The size class of a request, which determines the kind of upload slot (semaphore permit) needed to receive it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 enum Size {
     #[default]
@@ -49,7 +49,7 @@ impl Size {
 }
 
 impl Uploads {
-    /// Creates the slots for requests of at most `max_request_bytes`.
+    /// Creates the upload slots. The number of large slots is derived from the request size limit `max_request_bytes`.
     pub(crate) fn new(io: &Io, max_request_bytes: usize) -> Self {
         let large = (MAX_UPLOAD_BYTES / max_request_bytes.max(1)).max(2);
         let places = |count: usize, site| {
@@ -63,23 +63,23 @@ impl Uploads {
         }
     }
 
-    /// Whether any connection is waiting for a slot.
+    /// Returns whether any connection is waiting for an upload slot to receive a request.
     pub(crate) fn is_short(&self) -> bool {
         self.waiting.load(Ordering::Relaxed) > 0
     }
 }
 
-/// The upload slot state of one connection.
+/// The upload slot (permit to receive a medium or large request) that one connection has or is waiting for.
 #[derive(Default)]
 pub(crate) struct Upload {
     size: Size,
     place: Option<OwnedSemaphorePermit>,
-    /// The pending acquisition of a larger slot.
+    /// If the connection is waiting for a larger upload slot, that slot's size class and the future that acquires it.
     asked: Option<(Size, Fut<'static, OwnedSemaphorePermit>)>,
 }
 
 impl Upload {
-    /// Whether the connection holds a slot.
+    /// Returns whether the connection currently has an upload slot.
     pub(crate) fn has_place(&self) -> bool {
         self.place.is_some()
     }
@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn large_requests_wait_for_a_slot_without_blocking_smaller_ones() {
+    fn large_requests_wait_for_an_upload_slot_without_blocking_smaller_requests() {
         let io = Io::os();
         let node = Asking(Uploads::new(&io, MAX_UPLOAD_BYTES / 2), io);
         let mut uploads: [Upload; 3] = Default::default();

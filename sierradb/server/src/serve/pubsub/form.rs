@@ -40,7 +40,8 @@ impl Form {
         }
     }
 
-    /// Whether `event` is delivered. Only patterns filter events.
+    /// Returns whether the subscription delivers `event`. This is false only for a pattern that matches none of the
+    /// event's channels.
     pub(crate) fn shows(&self, event: &EventFields<'_>) -> bool {
         match self {
             Self::Push(_) | Self::Channel { .. } => true,
@@ -103,7 +104,7 @@ fn write_parts<S: Sink>(sink: &mut S, parts: &[&[u8]]) {
     parts.iter().for_each(|part| sink.bulk(part));
 }
 
-/// The channels that an event is published to, in order.
+/// Returns the three channels that an event is published to: its stream's, its partition's and `es:all`.
 fn names(event: &EventFields<'_>) -> [Vec<u8>; 3] {
     let partition = format!("es:partition:{}", event.partition_id);
     [[b"es:stream:", event.stream_id].concat(), partition.into_bytes(), b"es:all".to_vec()]

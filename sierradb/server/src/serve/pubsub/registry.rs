@@ -42,7 +42,7 @@ impl Bridge {
             .collect()
     }
 
-    /// How many connections have subscribed to `channel` by name.
+    /// Returns the number of subscriptions to `channel`, not counting pattern subscriptions.
     pub(crate) fn subscribers(&self, channel: &Bytes) -> usize {
         let names = self.names(|form| matches!(form, Form::Channel { .. }));
         names.into_iter().filter(|name| name == channel).count()

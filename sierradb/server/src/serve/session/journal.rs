@@ -31,7 +31,7 @@ impl Journal {
         Self { log, client, asked: VecDeque::new() }
     }
 
-    /// Queues a new request. `line` comes from [`request`] or [`refused`].
+    /// Keeps the log line of a new request until the request is answered. `line` comes from [`request`] or [`refused`].
     pub(crate) fn asked(&mut self, line: Line, now: Mono) {
         self.asked.push_back((now, line));
     }
@@ -157,7 +157,7 @@ fn put_positions(line: &mut Line, result: &AppendResult) {
     line.switch("repeated", result.duplicate);
 }
 
-/// Writes a request's outcome and the positions in its reply.
+/// Adds to the log line the request's outcome, and any sequences and versions that `reply` contains.
 fn put_outcome(line: &mut Line, reply: &Reply) {
     if let Reply::Failed(code, _) | Reply::Rejected(code, _) = reply {
         return line.text("outcome", code.as_str());

@@ -21,7 +21,7 @@ use crate::serve::shared::Shared;
 
 /// The open `MULTI` transaction of one connection.
 pub(crate) struct Multi {
-    /// The partition key of all appends.
+    /// The partition key that all queued appends must share, or `None` until the first append is queued.
     pub(crate) key: Option<Uuid>,
     /// The events of all queued appends, in order.
     pub(crate) events: Vec<AppendEvent>,
@@ -45,7 +45,7 @@ pub(crate) enum What {
     One,
     /// An `EMAPPEND`, with its stream ids in request order.
     Many(Box<[StreamId]>),
-    /// A connection command, which runs at `EXEC`.
+    /// A command other than an append, which is stored here and run at `EXEC`.
     Other(Box<AnyCommand>),
 }
 

@@ -127,7 +127,7 @@ pub(crate) struct Order {
     appends: usize,
     /// The total size of the in-flight appends.
     append_bytes: usize,
-    /// Event bytes in finished reads that wait for earlier replies.
+    /// The bytes of event data in replies that are finished but still queued behind earlier replies.
     held_bytes: usize,
     /// Event bytes read since the connection task last yielded.
     turn_bytes: usize,
@@ -139,7 +139,7 @@ impl Order {
         self.slots.is_empty()
     }
 
-    /// The number that the next slot will get.
+    /// Returns the slot number that the next request will get in the reply queue.
     pub(crate) fn next_number(&self) -> u64 {
         self.first + u64::try_from(self.slots.len()).unwrap_or(u64::MAX)
     }
@@ -165,8 +165,8 @@ impl Order {
             Touches::Write(partition) => {
                 self.reads.is_empty() || !self.works().any(|work| work.reads(partition))
             }
-            // A cached read does all its work when it starts, so it must wait if the connection has spent its read
-            // budget and has to yield.
+            // A read that is served from the cache does all its work as soon as it starts. So start no read once the
+            // task has reached its limit on bytes read between yields.
             Touches::Read(partition) => {
                 !self.is_turn_over()
                     && self.reads.len() < MAX_ACTIVE_READS
@@ -237,12 +237,13 @@ impl Order {
         Some((slot.ticket, reply))
     }
 
-    /// Resets the read budget at the start of the connection task's turn.
+    /// Resets the count of bytes read since the last yield. Called each time the connection task is polled.
     pub(crate) fn begin_turn(&mut self) {
         self.turn_bytes = 0;
     }
 
-    /// Whether the task has spent this turn's read budget and must yield. Some reads may not have been polled.
+    /// Returns whether the connection task has read `MAX_TURN_READ_BYTES` in this poll and must yield. If so,
+    /// `poll_reads` may have left some reads unpolled.
     pub(crate) fn is_turn_over(&self) -> bool {
         self.turn_bytes >= MAX_TURN_READ_BYTES
     }

@@ -1,4 +1,4 @@
-//! A pending reply, kept as a value and encoded when it is next in order.
+//! The `Reply` type, which stores a request's result until all earlier replies are written and it can be encoded.
 
 use bytes::{Bytes, BytesMut};
 use sierradb::{AppendResult, EventRecord, Sources};
@@ -45,7 +45,7 @@ pub(crate) enum Reply {
     Event(Option<Box<EventRecord>>),
     /// One value that is already encoded in the request's dialect, as for `ESCAN` and `EPSCAN`.
     Encoded(BytesMut),
-    /// An encoded value that is long enough to hold leases on the output budget.
+    /// A large encoded value, whose memory is reserved in the server's output budget.
     Long(Box<Long>),
     /// A read that must be retried because there was no memory for its reply. This variant is never written.
     Postponed(Postponed),
@@ -106,7 +106,7 @@ impl Reply {
         Self::AppendedLong(Box::new((result, bytes)))
     }
 
-    /// As [`Reply::appended_long`], for EWRITE.
+    /// Like [`Reply::appended_long`], but pre-encodes the reply to a large `EWRITE`.
     pub(crate) fn written_long(result: AppendResult, streams: &[StreamId], to: Dialect) -> Self {
         let mut bytes = BytesMut::new();
         written(&result, streams).write_to(&mut Encoder::new(&mut bytes, to));
@@ -231,7 +231,7 @@ fn many(result: &AppendResult, at: usize, streams: &[StreamId]) -> MultiAppended
     }
 }
 
-/// The reply to EWRITE.
+/// Builds the reply to a successful `EWRITE`.
 fn written(result: &AppendResult, streams: &[StreamId]) -> Written {
     Written::new(many(result, 0, streams), result.duplicate)
 }

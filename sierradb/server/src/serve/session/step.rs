@@ -44,7 +44,7 @@ pub(crate) struct Session {
     arrival: Option<Arrival>,
     order: Order,
     subscriptions: Subscriptions,
-    /// A request that waits for another thread, which is parsing it or hashing its password.
+    /// A request that cannot start until another thread has parsed it or hashed its password.
     unread: Option<Unread>,
     /// A parsed request that must wait for earlier requests to finish.
     waiting: Option<Waiting>,
@@ -52,9 +52,9 @@ pub(crate) struct Session {
     is_alone: bool,
     /// Whether the connection is closing and accepts no further requests.
     is_closing: bool,
-    /// The reply slot number of the latest long-lived request, such as a subscription, blocking read or transaction.
-    /// The client's [lasting](crate::base::clients::Named::lasting) users are kept at least until that request is
-    /// answered. `None` once they are cleared.
+    /// The position in the reply queue of the latest long-lived request: a subscription, blocking read or transaction.
+    /// The client's [`lasting`](crate::base::clients::Named::lasting) set, which names the users who started such
+    /// requests, is not cleared before this request is answered. `None` once that set is cleared.
     last_lasting: Option<u64>,
     /// The most recently started command.
     ran: Option<&'static Spec>,
@@ -127,12 +127,13 @@ impl Session {
         self.unread.is_none() && self.waiting.is_none() && self.order.is_empty()
     }
 
-    /// Resets the read budget at the start of the connection task's turn.
+    /// Resets the count of bytes read since the last yield. Called each time the connection task is polled.
     pub(crate) fn begin_turn(&mut self) {
         self.order.begin_turn();
     }
 
-    /// Whether this turn's read budget is spent. The task must then wake itself and yield.
+    /// Returns whether the connection task has reached its limit on bytes read in one poll. If so, the task must wake
+    /// itself and yield.
     pub(crate) fn is_turn_over(&self) -> bool {
         self.order.is_turn_over()
     }
@@ -142,7 +143,7 @@ impl Session {
         self.order.append_bytes()
     }
 
-    /// Whether the client is logged in, which allows full-size requests.
+    /// Returns whether the client is logged in. Before login, a smaller request size limit applies.
     pub(crate) fn is_authenticated(&self) -> bool {
         self.state.user.is_some()
     }
@@ -267,8 +268,9 @@ impl Session {
                 named.has_followed |= !matches!(command, AnyCommand::Base(Command::Multi));
             });
         } else if self.state.multi.is_some() {
-            // Keep the transaction's user recorded until this request is answered: an `EXEC` may wait behind other
-            // requests, and the permissions of its queued commands are not checked again.
+            // Keep the transaction's user in `lasting` until this request is answered, so that an ACL change can still
+            // close the connection. An `EXEC` may wait behind other requests, and does not recheck the permissions of
+            // its queued commands.
             self.last_lasting = Some(self.order.next_number());
         }
         self.follow_users();
@@ -290,8 +292,8 @@ impl Session {
         None
     }
 
-    /// Clears the connection's `lasting` users once it has no subscription, blocking read or transaction left. From
-    /// then on, reducing its user's permissions does not close the connection.
+    /// Clears the set of users with long-lived requests (`lasting`) once the connection has no subscription, blocking
+    /// read or transaction left. From then on, reducing those users' permissions does not close the connection.
     fn end_lasting(&mut self) {
         if self.last_lasting.is_some_and(|number| self.order.is_answered(number))
             && self.state.multi.is_none()
@@ -303,9 +305,9 @@ impl Session {
         }
     }
 
-    /// Reloads the connection's user if the users have changed. Closes the connection if its user was deleted, or has
-    /// lost permissions during a subscription or transaction. This covers the connection that made the change; the
-    /// change itself closes other connections.
+    /// Reloads the connection's user if the user table has changed. Closes the connection if its user was deleted, or
+    /// has lost permissions during a subscription or transaction. An ACL change closes the other affected connections
+    /// directly, but relies on this check for the connection that sent it.
     fn follow_users(&mut self) {
         let users = &self.shared.users;
         let generation = users.generation();
@@ -589,7 +591,7 @@ impl Session {
     }
 }
 
-/// The reply to an EXEC that is refused.
+/// Returns the error code and message for an `EXEC` whose transaction is discarded because of `cause`.
 fn exec_aborted(cause: String) -> (ErrorCode, String) {
     let refusal = Refusal::DiscardedFor { cause };
     (refusal.code(), refusal.to_string())

@@ -42,7 +42,8 @@ pub(crate) struct Subscription {
     window: Mutex<Window>,
     /// Notified after each acknowledgement.
     pub(crate) acknowledged: Notify,
-    /// The number of events queued for sending so far. A final frame reports it as the next cursor.
+    /// The number of events queued for sending so far. Cursors start at 0, so this is also the next cursor, which the
+    /// subscription's final frame reports.
     queued: AtomicU64,
     /// Whether the subscription has ended and will queue no more frames.
     is_over: AtomicBool,
@@ -68,7 +69,7 @@ impl Lane {
         self.closing.register(context.waker());
     }
 
-    /// Frames encoded from now on are written in `dialect`.
+    /// Sets the RESP dialect of all push frames that are encoded from now on.
     pub(crate) fn set_dialect(&self, dialect: Dialect) {
         *lock(&self.dialect) = dialect;
     }
@@ -111,7 +112,7 @@ impl Subscription {
         lock(&self.window).room()
     }
 
-    /// Allocates the next cursor, which the client may then acknowledge. The window must have room.
+    /// Allocates the cursor for the next event to send. The flow-control window must not be full.
     pub(crate) fn take_cursor(&self) -> u64 {
         lock(&self.window).send()
     }

@@ -19,13 +19,13 @@ use crate::serve::subscription::handle::Subscription;
 /// The memory that the next batch may use.
 #[derive(Debug)]
 pub(super) enum Share {
-    /// A full batch, as far as free memory allows.
+    /// A full-size batch, reduced if necessary to fit in free output memory.
     Usual,
-    /// Only the per-connection allowance, after the client has read all pending output.
+    /// A small batch within the connection's own allowance (`OWN_OUTPUT_BYTES`), read after all pending output is sent.
     Little,
-    /// A single event of this size, which must wait for a lease.
+    /// A single event of this many bytes, for which output memory must be reserved first.
     Event(usize),
-    /// A single event whose lease has been granted.
+    /// A single event, for which output memory has been reserved.
     Leased(Arc<OutputLease>),
 }
 
@@ -90,8 +90,8 @@ impl Share {
             return Ok(Some(Arc::clone(lease)));
         }
         let waiting = subscription.sender.waiting_bytes();
-        // `Little` has waited for the output to drain, so ignore the small amount that other subscriptions have queued
-        // since.
+        // With `Share::Little`, the subscription has already waited for the connection's output to drain. So ignore the
+        // few bytes that other subscriptions have queued in the meantime.
         let others = if matches!(self, Self::Little) { 0 } else { waiting };
         if others + bytes <= OWN_OUTPUT_BYTES {
             return Ok(None);

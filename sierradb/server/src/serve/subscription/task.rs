@@ -259,9 +259,9 @@ async fn look_for_damage(
     Ok(())
 }
 
-/// Sends an `ahead` frame for streams or partitions whose requested start position is beyond their end. They deliver
-/// nothing until they reach that position. Pub/sub channels need no such frame, because `SUBSCRIBE` refuses such a
-/// start.
+/// Sends an `ahead` frame that lists the streams or partitions whose requested start position is beyond their end. The
+/// subscriber gets no events from them until they have grown to that position. Does nothing for pub/sub channels,
+/// because `SUBSCRIBE` refuses such a start position.
 async fn tell_ahead(
     shared: &Shared,
     subscription: &Subscription,

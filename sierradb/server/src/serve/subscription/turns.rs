@@ -1,7 +1,8 @@
 //! Schedules the reads of subscriptions so that they do not starve requests.
 //!
 //! On a single thread, a thousand subscriptions that are catching up would each read a batch before the next request is
-//! served. So only a few of them read per round, and the thread serves requests between rounds.
+//! served. So each read needs a permit. Permits are issued in small groups (rounds), and the thread serves requests
+//! between rounds.
 
 use sierradb_net::WaitCount;
 use tokio::sync::{Notify, Semaphore};
@@ -12,10 +13,10 @@ use crate::base::limits::SUBSCRIPTION_READS_PER_ROUND;
 /// The node-wide scheduler of subscription reads.
 #[derive(Debug)]
 pub(crate) struct Turns {
-    /// Permits for the reads that remain in this round.
+    /// Permits for the subscription reads that may still start before other tasks get to run.
     left: Semaphore,
     waiting: WaitCount,
-    /// Notified when a subscription starts waiting for the next round.
+    /// Notified when a subscription starts waiting for a read permit.
     wanted: Notify,
 }
 
@@ -25,7 +26,7 @@ impl Turns {
         Self { left, waiting: WaitCount::default(), wanted: Notify::new() }
     }
 
-    /// Waits for the caller's turn to read. Turns are granted in FIFO order.
+    /// Waits for a permit to read one batch. Permits are granted in FIFO order.
     pub(crate) async fn next(&self) {
         if let Ok(turn) = self.left.try_acquire() {
             return turn.forget();
@@ -35,7 +36,8 @@ impl Turns {
         self.left.acquire().await.expect("it is never closed").forget();
     }
 
-    /// Starts new rounds while any subscription is waiting. Never returns.
+    /// While any subscription is waiting, repeatedly yields to other tasks and then refills the read permits. Never
+    /// returns.
     pub(crate) async fn go_round(&self) {
         loop {
             self.wanted.notified().await;

@@ -20,7 +20,7 @@ impl Window {
         Self { limit, sent_next: 0, acked_next: 0 }
     }
 
-    /// How many events may be sent now.
+    /// Returns how many more events may be sent before the client must acknowledge some.
     pub(crate) fn room(&self) -> u64 {
         match self.limit {
             Some(limit) => limit - (self.sent_next - self.acked_next),

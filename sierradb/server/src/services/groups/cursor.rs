@@ -64,7 +64,7 @@ impl Position {
     }
 }
 
-/// A parked stream.
+/// The state of a parked stream, whose events the consumer group skips until `EGROUP RETRY`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Park {
     /// The stream's events from `position.next` onward are waiting for a retry.
@@ -94,7 +94,8 @@ pub(super) struct Lease {
     /// When the lease began, in nanoseconds of the leader's monotonic clock.
     #[serde(skip)]
     began: u64,
-    /// Like `began`, but not reset when the worker reads the same batch again.
+    /// The start time of the lease like `began`, except that it is not reset when the worker reads the same batch
+    /// again.
     #[serde(skip)]
     first_began: u64,
 }
@@ -133,7 +134,8 @@ pub(super) struct Cursor {
     /// finishing request, such as `EGROUP ACK`, succeeds.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(super) ended: Option<(u64, u64)>,
-    /// The parked streams, by stream id. Each is saved as a separate item in the progress notes.
+    /// The parked streams, by stream id. They are not serialized with the cursor, because each is saved as a separate
+    /// item in the group's progress records.
     #[serde(skip)]
     pub(super) parks: BTreeMap<String, Park>,
     /// The streams whose parked state has changed since [`Self::take_changed`].

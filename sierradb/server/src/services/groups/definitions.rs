@@ -30,14 +30,14 @@ pub(super) const NOTES_PER_READ: usize = 1_000;
 
 /// The definition of a consumer group.
 pub(crate) struct Definition {
-    /// The group's id: the event id of the note that created it. That note's `version` cannot serve as the id, because
-    /// versions can be reused after `sierradb recover`.
+    /// The group's id, which is the event id of the log record that created the group. That record's `version` cannot
+    /// serve as the id, because versions can be reused after `sierradb recover`.
     pub(crate) id: Uuid,
-    /// The stream version of the note that created the group.
+    /// The stream version of the internal log record that created the group.
     pub(super) version: u64,
     pub(crate) create: GroupCreate,
     pub(super) search: Search,
-    /// The size that the group counts towards [`GROUP_FILTERS_MAX_BYTES`].
+    /// The bytes that this group is charged against the limit [`GROUP_FILTERS_MAX_BYTES`].
     size_bytes: usize,
     starts: Vec<u64>,
     database_id: Uuid,
@@ -45,7 +45,7 @@ pub(crate) struct Definition {
     pub(super) changed: Notify,
 }
 
-/// The JSON payload of the `created` note, the log record that defines a new group.
+/// The JSON payload of the internal `created` log record, which defines a new consumer group.
 #[derive(Serialize, Deserialize)]
 struct Created {
     /// The arguments of the `EGROUP CREATE` request. They are stored in command syntax, which every release must parse
@@ -75,8 +75,8 @@ impl Definition {
         Duration::from_millis(self.create.lease_ms)
     }
 
-    /// Returns the group's start sequence in a partition that this node leads. It is clamped, because a restore or
-    /// `recover` may have truncated the log.
+    /// Returns the group's start sequence in a partition that this node leads. The result is clamped to the partition's
+    /// end and to any restore point, because a restore or `recover` may have truncated the log.
     pub(super) fn start(&self, service: &Groups, partition: PartitionId) -> u64 {
         let of = |sequences: &[u64]| sequences.get(usize::from(partition.get())).copied();
         let fork =

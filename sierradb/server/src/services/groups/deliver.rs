@@ -42,7 +42,7 @@ struct Plan<'a> {
 /// The events that `Plan::find` has read for a batch.
 struct PlannedEvents {
     events: Vec<EventRecord>,
-    /// The range that the read covered.
+    /// The position up to which the log was read for this batch.
     batch: Batch,
     /// For the retry of a parked stream: whether the stream has no further events before `Plan::end`.
     is_complete: bool,
@@ -64,7 +64,7 @@ pub(super) async fn take(
     let mut found = match plan.find().await {
         Ok(found) => found,
         Err(error) => {
-            // Back off in this partition, so that the others can still be served.
+            // Pause reads of this partition for a while, so that the group's other partitions can still be served.
             plan.with_cursor(|it| it.not_before = Some(service.io.clock().now() + GROUP_TICK));
             return Err(errors::of_read(error).into());
         }
@@ -239,12 +239,12 @@ impl Drop for Plan<'_> {
     }
 }
 
-/// The stream id of an event, which is always UTF-8.
+/// Returns the event's stream id as a string. Stream ids are always UTF-8.
 pub(super) fn stream_of(event: &EventRecord) -> &str {
     str::from_utf8(&event.stream_id).unwrap_or_default()
 }
 
-/// Collects the waiting events of a parked stream.
+/// A visitor that collects the events that a group skipped while their stream was parked.
 struct Waiting<'a> {
     search: &'a Search,
     sequences: std::ops::Range<u64>,

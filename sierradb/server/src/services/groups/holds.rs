@@ -62,7 +62,7 @@ impl Holds {
         Ok(matching(service, prefix).await?.iter().all(|it| self.groups.contains_key(&it.id)))
     }
 
-    /// The first sequence of a partition that any group may need.
+    /// Returns the lowest sequence in `partition` that any consumer group may still need.
     pub(crate) fn floor(&self, partition: PartitionId) -> u64 {
         self.groups.values().map(|it| self.floor_of(it, partition)).min().unwrap_or(u64::MAX)
     }
@@ -107,8 +107,8 @@ fn hold_of(service: &Groups, lead: &Lead, group: &Definition, prefix: &str) -> R
     let mut state = lead.state();
     let cursors = &lead.group_in(&mut state, service, group)?.0.cursors;
     let floors = cursors.iter().map(floor).collect();
-    // Mark the group for saving if a position has advanced only by skipping events, because skipping does not mark it
-    // immediately.
+    // A position that advances only by skipping events is not marked as unsaved right away. Mark it now, so that the
+    // positions returned here are durable after the next save.
     if cursors.iter().any(|it| it.skipped > 0) {
         state.progress.touch(group.id);
     }

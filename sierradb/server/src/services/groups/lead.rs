@@ -20,7 +20,7 @@ use crate::base::metrics::Metrics;
 use crate::data::coordinator::{Coordinator, Leadership};
 use crate::data::store::Store;
 
-/// The consumer groups of a server, and the parts of the server that they use.
+/// The consumer group service: the groups' definitions and state, and handles to the server components that it uses.
 pub(crate) struct Groups {
     pub(super) io: Io,
     pub(super) database: Store,
@@ -31,7 +31,7 @@ pub(crate) struct Groups {
     pub(crate) definitions: Definitions,
     /// For each bucket, the consumer group state from this node's most recent term as leader.
     leads: Vec<Mutex<Option<Arc<Lead>>>>,
-    /// A read counter, used to spread reads across buckets and nodes.
+    /// A counter that is hashed to pick the bucket or node for the next `EGROUP READ`, so that reads are spread evenly.
     pub(super) turn: AtomicUsize,
 }
 
@@ -43,7 +43,7 @@ pub(super) struct Lead {
     pub(super) since: Mono,
     loaded: OnceCell<()>,
     state: Mutex<LeadState>,
-    /// Serializes saves, so that their notes do not interleave.
+    /// Held while saving progress, so that the log records of concurrent saves do not interleave.
     saving: tokio::sync::Mutex<()>,
 }
 

@@ -73,8 +73,8 @@ pub(super) async fn peek(
     }
 }
 
-/// Picks one of `count` choices by hashing `turn`. A plain modulo could always pick the same one if calls follow a
-/// periodic pattern.
+/// Picks an index below `count` by hashing the counter `turn`. A plain `turn % count` could always give the same index
+/// if calls follow a periodic pattern.
 pub(super) fn spread(turn: usize, count: usize) -> usize {
     let hash = xxhash_rust::xxh3::xxh3_64(&(turn as u64).to_le_bytes());
     usize::try_from(hash % count.max(1) as u64).unwrap_or(0)

@@ -31,11 +31,11 @@ pub(super) struct GroupState {
     pub(super) is_open: bool,
     /// One cursor per partition of the bucket, in ascending order.
     pub(super) cursors: Vec<Cursor>,
-    /// The epoch in which this leader durably set `is_open`. It may deliver batches only while that is the current
-    /// epoch.
+    /// The value of `Progress::epoch` when this leader durably saved `is_open` as true. The leader may deliver batches
+    /// to the group only while that epoch is current.
     #[serde(skip)]
     pub(super) claimed: Option<u64>,
-    /// Whether an earlier leader left `is_open` set, so that its leases may still be active.
+    /// Whether leases granted by an earlier leader may still be active, because that leader did not clear `is_open`.
     #[serde(skip)]
     pub(super) is_inherited: bool,
     /// The index in `cursors` at which the next round-robin search for a batch begins.
@@ -75,9 +75,9 @@ pub(super) struct Progress {
     unsaved: BTreeMap<Key, u64>,
     changes: u64,
     base: u64,
-    /// A lower bound on the number of notes in the `progress` stream.
+    /// A lower bound on the number of log records in the `progress` stream.
     len: u64,
-    /// The number of items written since `base`, which a replay has to read.
+    /// The number of items in the progress records from version `base` onward. The next leader must replay all of them.
     replay_items: u64,
     /// Whether the next save must write a full snapshot, because a progress record after `base` is unreadable.
     needs_base: bool,
@@ -173,7 +173,8 @@ impl Progress {
         !self.unsaved.is_empty()
     }
 
-    /// Encodes all unsaved changes as notes. A new note is started once the current one exceeds `note_bytes`.
+    /// Encodes all unsaved changes as progress records. Starts a new record whenever the current record exceeds
+    /// `note_bytes`.
     pub(super) fn begin_save(
         &mut self,
         note_bytes: usize,
@@ -220,7 +221,8 @@ impl Progress {
         })
     }
 
-    /// Records that all notes of `save` are committed, and that the stream has `len` notes.
+    /// Marks the changes in `save` as saved, once all of its records are committed. `len` is the new length of the
+    /// `progress` stream.
     pub(super) fn end_save(&mut self, save: &Save, len: u64) {
         self.unsaved.retain(|_, change| *change > save.changes);
         if let Some(items) = save.new_items {

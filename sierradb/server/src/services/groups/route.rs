@@ -171,8 +171,8 @@ impl Route<'_> {
         }
     }
 
-    /// Asks all nodes which bucket may have a batch for the consumer. If `wait` is zero, it picks a free bucket only
-    /// after all nodes have replied, so that an existing lease of the consumer takes priority.
+    /// Asks all nodes which bucket may have a batch for the consumer. A bucket in which the consumer already has a
+    /// lease takes priority. So if `wait` is zero, any other bucket is picked only after all nodes have replied.
     async fn offer(self, read: &GroupRead, wait: Duration) -> Result<Offer, Refusal> {
         let Self { service, group, .. } = self;
         let consumer = read.consumer.as_str();

@@ -50,7 +50,7 @@ pub(super) async fn run(
     outcome
 }
 
-/// The progress of a group in each partition of a bucket.
+/// Returns a consumer group's progress in each partition of one bucket.
 pub(super) fn partition_rows(
     service: &Groups,
     lead: &Lead,
@@ -222,8 +222,8 @@ impl Leader<'_> {
         }
         self.lead.change_cursor(self.service, self.group, *partition, |cursor, _| {
             let Some(park) = cursor.park_mut(stream_id.as_str()) else { return Ok(false) };
-            // If this request is a duplicate, the retry that the original started may already be past the `FROM`
-            // version.
+            // Skip the lower bound check if the stream is already being retried. The client may have resent this
+            // `EGROUP RETRY`, and delivery may have moved past its `FROM` version since the first attempt.
             let first = if park.is_retrying { 0 } else { park.version };
             if let Some(from) = from_version.filter(|it| !(first..=end).contains(it)) {
                 return Err(Refusal::RetryOutOfRange { from, first: park.version });
@@ -237,8 +237,8 @@ impl Leader<'_> {
         })
     }
 
-    /// Waits up to one tick for the group to process an event. Returns 1 if the event was processed, 0 if it is blocked
-    /// in a parked stream, and `NotYet` on timeout.
+    /// Waits for the group to process an event, for at most `timeout` or `GROUP_TICK`, whichever is shorter. Returns 1
+    /// if the event was processed, 0 if it is blocked in a parked stream, and `NotYet` on timeout.
     async fn wait(
         self,
         partition: PartitionId,

@@ -18,7 +18,7 @@ pub(crate) struct Backlog {
     pub(crate) parked: u64,
 }
 
-/// The backlog of each group. Buckets whose state is not loaded are left out.
+/// Returns the backlog of each consumer group, ignoring buckets whose group state is not loaded yet.
 pub(crate) fn backlogs(service: &Groups) -> Vec<Backlog> {
     let mut leads = service.leads();
     leads.retain(|lead| lead.is_loaded());
@@ -37,7 +37,7 @@ pub(crate) fn start(service: &Arc<Groups>) {
     let body = async move {
         let buckets = (0..owner.database.bucket_count()).map(|it| keep_bucket(&owner, it));
         let work = async {
-            // An upgraded database may never use groups.
+            // Stay idle until the `Groups` feature is enabled, which may never happen in an upgraded database.
             while !owner.database.has_feature(Feature::Groups) {
                 owner.io.sleep(GROUP_TICK).await;
             }
@@ -57,7 +57,8 @@ async fn keep_definitions(service: &Groups) {
     }
 }
 
-/// Loads the state of a bucket whenever this node leads it, and saves the changes.
+/// While this node leads the bucket, loads its consumer group progress and periodically saves any changes. Never
+/// returns.
 async fn keep_bucket(service: &Groups, bucket_id: u16) {
     let mut save_at = service.io.clock().now() + GROUP_SAVE_INTERVAL;
     loop {
@@ -82,7 +83,7 @@ async fn keep_bucket(service: &Groups, bucket_id: u16) {
     }
 }
 
-/// Saves positions and open deliveries for the next leader, and serves no more requests.
+/// Stops serving consumer group requests, and saves the groups' positions and active leases for the next leader.
 pub(crate) async fn stop(service: &Groups) {
     let leads = service.leads();
     let saves =
@@ -96,16 +97,16 @@ pub(crate) async fn stop(service: &Groups) {
     }
 }
 
-/// Marks the open deliveries for saving, and pauses delivery until `until` if there is unsaved state or the server is
-/// stopping. Returns whether there is unsaved state.
+/// Prepares a leader handover by marking the active leases for saving. Pauses delivery until the time `until` if there
+/// is unsaved state or the server is stopping. Returns whether there is unsaved state.
 fn close(service: &Groups, lead: &Lead, until: Mono) -> bool {
     let groups = service.definitions.all();
     let LeadState { progress, paused_until } = &mut *lead.state();
     let now = service.io.clock().now();
     for group in groups {
         let Some(state) = progress.groups.get_mut(&group.id) else { continue };
-        // Keep the group open while leases from an earlier leader may be active. This node does not know those leases,
-        // so it cannot save them.
+        // Leave `is_open` set while leases from an earlier leader may be active. This node cannot save leases that it
+        // does not know, so the flag must make the next leader wait for them to expire.
         if state.is_open && !(state.is_inherited && now < lead.since + group.lease()) {
             (state.is_open, state.is_inherited, state.claimed) = (false, false, None);
             progress.touch(group.id);

@@ -68,7 +68,7 @@ pub(super) fn steady_ns(service: &Removals) -> u64 {
     now_ns
 }
 
-/// A time in nanoseconds that the clocks of a majority of the bucket's voters have reached.
+/// Returns the latest wall-clock time, in nanoseconds, that a majority of the bucket's voters have reached.
 pub(super) async fn now_ns(leader: Leader<'_>) -> Result<u64, Fault> {
     let service = leader.service;
     if mutant!(service.io, retention_trusts_own_clock) {

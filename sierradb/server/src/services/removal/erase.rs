@@ -28,7 +28,7 @@ struct Tally {
     skipped: u64,
     unreadable: u64,
     mark: Option<Mark>,
-    /// The ids of the events that this command has erased but not yet announced in a notice.
+    /// The ids of the events that this command has erased but not yet announced in a `sierradb.erased` event.
     new_ids: BTreeSet<Uuid>,
 }
 
@@ -196,7 +196,8 @@ async fn erase_stream(
         let from = tally.events + tally.unreadable;
         let (stream, audit) = (stream.clone(), audit.clone());
         match run_step(service, bucket_id, Step::EraseStream { stream, from, last, audit }).await {
-            // A step stops before a corrupt event, so a read error means that the event at `from` is corrupt.
+            // An erase step returns the events before a corrupt event, and fails only if its first event is corrupt. So
+            // a read error means that the event at version `from` is corrupt.
             Err(cause) if cause.code() == ErrorCode::ReadErr && !has_copies(service, bucket_id) => {
                 if tally.unreadable == 0 {
                     tracing::warn!(target: "sierradb_server::removal::erase", bucket = bucket_id, %cause, "failed to erase corrupt events of a stream; the others are erased. Run `sierradb repair`, and repeat the erasure");
@@ -205,7 +206,8 @@ async fn erase_stream(
             }
             outcome => ids.extend(tally.add(outcome?)?),
         }
-        // The ids in each notice must not depend on the step size, or a retried command would store different notices.
+        // Send only full erasure notices here, and carry the remaining ids over. If the grouping of ids depended on the
+        // step size, a retried command would store different notices.
         let rest = ids.split_off(ids.len() - ids.len() % notice::capacity(service));
         notice::send(service, found.key, &ids, &tally.new_ids).await?;
         std::mem::replace(&mut ids, rest).iter().for_each(|it| _ = tally.new_ids.remove(it));
@@ -219,8 +221,8 @@ pub(super) async fn locate_step(leader: Leader<'_>, all_ids: &[Uuid]) -> Result<
     let (database, clock) = (leader.database().with_trimmed(), leader.service.io.clock());
     let (deadline, mut ids, mut events) = (clock.now() + REMOVAL_STEP_TIME, 0, Vec::new());
     for &event_id in all_ids {
-        // Only `locate_events` finds all events with the id, but it searches every bucket of the node, so first check
-        // that this bucket has the id.
+        // `read_event_in` returns only one event with the id. `locate_events` finds all of them but searches every
+        // bucket of the node, so call it only if this bucket contains the id.
         let mut places = match database.read_event_in(leader.bucket_id, event_id).await? {
             Some(_) => database.locate_events(event_id).await?,
             None => Vec::new(),

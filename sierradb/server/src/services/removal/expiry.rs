@@ -30,12 +30,15 @@ use crate::base::limits::{REMOVAL_STEP_BYTES, REMOVAL_STEP_TIME};
 
 const NANOS_PER_MILLI: u64 = 1_000_000;
 
-/// The progress of one rule in one partition. All fields concern only visible events with the rule's prefix.
+/// The progress of one retention rule in one partition. The fields count only untrimmed events whose stream id starts
+/// with the rule's prefix.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Cursor {
-    /// No stream has more than `COUNT` events before this sequence.
+    /// The sequence up to which the rule's `COUNT` limit has been applied: before it, no stream has more than `COUNT`
+    /// events.
     counted: u64,
-    /// `bytes` is the total size of the events with sequences in `oldest..measured`.
+    /// The sequence up to which event sizes have been summed: `bytes` is the total size of the events in
+    /// `oldest..measured`.
     measured: u64,
     bytes: u64,
     /// All events before this sequence are trimmed, except possibly events at or after `unread`.
@@ -43,12 +46,14 @@ pub(super) struct Cursor {
     /// The sequence of the first unreadable event. From here on, the cursor may have skipped events without trimming
     /// them.
     unread: Option<u64>,
-    /// Whether `bytes` may include an unreadable event that `oldest` has skipped.
+    /// Whether `bytes` must be recomputed, because it may still include an unreadable event that the `oldest` position
+    /// has skipped.
     is_sum_stale: bool,
 }
 
 impl Cursor {
-    /// Returns the total number of sequences by which the three positions have advanced since `before`.
+    /// Returns the total number of sequences by which `counted`, `measured` and `oldest` have advanced since the state
+    /// `before`.
     pub(super) fn passed_since(&self, before: &Self) -> u64 {
         self.counted.saturating_sub(before.counted)
             + self.measured.saturating_sub(before.measured)
@@ -127,28 +132,29 @@ fn size_bytes(event: &EventRecord) -> u64 {
 /// The result of checking one page of events against a retention rule.
 #[derive(Default)]
 pub(super) struct Slice {
-    /// The events to trim. They fit into one note.
+    /// The events to trim, limited to as many as one trim record in the log can list.
     pub(super) expired: Trims,
     /// The time at which the last event in `expired` exceeded `AGE`, or `None` if it expired for another reason.
     pub(super) due_ns: Option<u64>,
     /// The sequence of an expired event that is kept because a consumer group still needs it, and the time since which
     /// its trim has been delayed.
     pub(super) held: Option<(u64, u64)>,
-    /// The size of the older events that were fetched through stream reads.
+    /// The total size of the expired events from before this page, which `add_older` fetched by reading their streams.
     older_bytes: usize,
-    /// Tracks unreadable frames that span several streams. Maps a frame's first sequence to one stream id for each of
-    /// its events that is known to have expired.
+    /// The progress towards trimming unreadable frames that contain several streams. The key is a frame's first
+    /// sequence, and the value lists the stream id of each event in that frame that is known to have expired.
     shared: BTreeMap<u64, Vec<Bytes>>,
 }
 
-/// The outcome of adding a stream's older expired events to a slice.
+/// The outcome of adding a stream's older expired events to the current batch of trims (`Slice`).
 #[derive(PartialEq, Eq)]
 enum Older {
     /// All older expired events were added.
     Complete,
-    /// The slice must end here. The next slice adds the stream's remaining expired events.
+    /// The batch of trims must end here. The next batch adds the stream's remaining expired events.
     Partial,
-    /// Like `Partial`, but the next slice must reread the whole page, because other streams are no longer blocked.
+    /// An unreadable multi-stream frame was added, which ends the batch of trims. The next batch must reread the whole
+    /// page, because that frame no longer blocks its other streams.
     Unblocked,
     /// The stream's next expired event is in an unreadable frame that also contains events of other streams.
     Blocked,
@@ -167,7 +173,7 @@ enum Stage {
     Done,
 }
 
-/// One pass of one rule over one partition.
+/// The state of applying one retention rule to one partition, up to the partition's end at the time the scan began.
 pub(super) struct Scan<'a> {
     leader: Leader<'a>,
     rule: Arc<Rule>,
@@ -346,7 +352,8 @@ impl<'a> Scan<'a> {
             if self.is_full(&slice) {
                 return Ok(slice);
             }
-            // A skipped unreadable event may be an earlier version of this stream, which must be trimmed first.
+            // This scan skipped an unreadable event, which may be an earlier event of this stream. Streams are trimmed
+            // oldest first, so add the stream's older events before this one.
             if cursor.unread.is_some_and(|it| it < cursor.oldest)
                 && streams.insert(event.stream_id.clone())
             {
@@ -467,7 +474,8 @@ impl<'a> Scan<'a> {
         let is_proven = streams.len() as u64 == frame.sequences.end - frame.sequences.start;
         let is_added = is_proven && slice.expired.len() + streams.len() <= self.capacity;
         if is_added {
-            // It does not matter which stream has which sequence, because all of them are trimmed.
+            // Pair the stream ids with the frame's sequences arbitrarily. The true pairing is unknown, and does not
+            // matter because the whole frame is trimmed.
             let target = |(id, sequence): (&Bytes, u64)| Target { stream_id: id.clone(), sequence };
             slice
                 .expired
@@ -496,7 +504,7 @@ impl<'a> Scan<'a> {
         Ok(version)
     }
 
-    /// The state before the first page of a dry run.
+    /// Returns the initial state for a dry run of this retention rule.
     pub(super) fn begin_dry_run(&self) -> DryRun {
         let is_measuring = self.rule.bytes.is_some();
         DryRun { now_ns: self.now_ns, end: self.end, is_measuring, ..DryRun::default() }
@@ -540,10 +548,11 @@ pub(super) struct DryRun {
     pub(super) now_ns: u64,
     next: u64,
     end: u64,
-    /// Whether the dry run is in its first sweep, which computes `kept_bytes`. Only rules with `BYTES` need that sweep.
+    /// Whether the dry run is still summing the partition's event sizes into `kept_bytes`. Only rules with a `BYTES`
+    /// limit need this extra scan, after which the expired events are counted.
     is_measuring: bool,
     kept_bytes: u64,
-    /// The expired events before `next`, and their size.
+    /// The number of expired events before the sequence `next`. `bytes` is their total size.
     pub(super) events: u64,
     pub(super) bytes: u64,
 }

@@ -41,7 +41,8 @@ pub(crate) async fn run(
     'page: while let Some(from) = next {
         let query = TagQuery { tag: tag.to_owned(), from };
         let found = search_bucket(service, query, &mut silent).await?;
-        // The id of a bucket is also the id of its first partition.
+        // When this bucket is done, continue with the next bucket's first partition, which has the same id as that
+        // bucket.
         let later = bucket_of(service, from.0) + 1;
         next = found.next.or((later < service.database.bucket_count()).then_some((later, 0)));
         for Hit { place, event } in found.hits {
@@ -109,8 +110,8 @@ impl Hits {
     }
 }
 
-/// Searches the local replica for up to `REMOVAL_STEP_TIME`. Fails with `Retry` if the bucket's hidden partition has
-/// fewer than `noted` notes.
+/// Searches the local replica for tagged events, for up to `REMOVAL_STEP_TIME`. Fails with `Retry` if the replica lags
+/// behind the leader, that is, if it has fewer than `noted` internal log records in this bucket.
 pub(super) async fn search_here(
     service: &Removals,
     query: &TagQuery,

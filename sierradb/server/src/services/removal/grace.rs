@@ -88,7 +88,8 @@ pub(super) async fn keep_comparing(service: &Removals) {
     }
 }
 
-/// Commits the notes that make trims final, whenever this node leads the bucket.
+/// While this node leads the bucket, periodically commits the log records that advance the grace period and make trims
+/// permanent.
 pub(super) async fn keep_advancing(service: &Removals, bucket_id: u16) {
     loop {
         if let Some(leader) = Leader::of(service, bucket_id)
@@ -108,8 +109,8 @@ pub(super) async fn keep_advancing(service: &Removals, bucket_id: u16) {
 
 async fn advance(leader: Leader<'_>) -> Result<(), Fault> {
     let (database, bucket_id) = (leader.database(), leader.bucket_id);
-    // If no grace note is due under this node's grace period, none is due under a longer period, so skip asking the
-    // peers.
+    // If no grace record is due under this node's `trim.grace_ms`, none is due under a peer's longer value either, so
+    // there is no need to ask the peers.
     if database.due_grace_note(bucket_id, leader.service.tuning.trim_grace()).await?.is_none() {
         return Ok(());
     }
@@ -120,8 +121,8 @@ async fn advance(leader: Leader<'_>) -> Result<(), Fault> {
     }
 }
 
-/// Commits the grace time that has elapsed since the last note in each bucket that this node leads, so that a restart
-/// does not lose that time.
+/// In each bucket that this node leads, commits a log record of how much of the trims' grace period has elapsed, so
+/// that a restart does not lose that time.
 pub(crate) async fn save_elapsed(service: &Removals) {
     let try_save = |leader| async move {
         if let Err(fault) = save(leader).await {

@@ -27,7 +27,8 @@ pub(crate) async fn run(service: &Removals, cursor: ErasureCursor) -> Result<Era
         let range =
             ReadRange { max_bytes: REMOVAL_STEP_BYTES, ..ReadRange::from(position, ERASE_IDS_MAX) };
         let notes = match store.read_notes((source, NoteStream::Removals), range).await {
-            // A single node skips an unreadable note. A cluster repairs the note from another replica instead.
+            // A single-node server skips an unreadable removal record. A cluster repairs the record from another
+            // replica instead.
             Err(Refusal::Read { .. })
                 if store.node().is_none()
                     && position

@@ -1,4 +1,5 @@
-//! The leader's removal state for each bucket, and the lock (`Turn`) under which it commits removal notes.
+//! The leader's removal state for each bucket, and the lock (`Turn`) under which it commits the log records (notes)
+//! that erase, trim and restore events.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -35,13 +36,13 @@ pub(crate) struct Removals {
     pub(super) database: Store,
     pub(super) coordinator: Coordinator,
     pub(super) tuning: Arc<Tuning>,
-    /// Retention keeps the events that these groups still need.
+    /// The consumer group service, which retention consults to keep the events that groups still need.
     pub(super) groups: Arc<Groups>,
     pub(super) purge: Purge,
     buckets: Vec<BucketState>,
     pub(super) clock: SteadyClock,
-    /// Serialises the retention pauses of all buckets, so that retention's share of the time does not grow with the
-    /// bucket count.
+    /// Held while retention pauses, so that the pauses of different buckets do not overlap. Otherwise more buckets
+    /// would give retention a larger share of the server's time.
     pub(super) pause: tokio::sync::Mutex<()>,
     pub(super) survey: Survey,
     pub(super) warnings: Warnings,
@@ -61,9 +62,10 @@ impl BucketState {
 
 #[derive(Default)]
 struct TurnState {
-    /// The term to which the other fields belong.
+    /// The leadership term for which `is_in_doubt` and `cursors` are valid.
     leadership: Option<Leadership>,
-    /// Whether a note from an earlier `Turn` has an unknown outcome and may still commit.
+    /// Whether an earlier holder of the lock appended a removal record whose outcome is unknown, and which may still
+    /// commit.
     is_in_doubt: bool,
     cursors: Cursors,
 }
@@ -99,13 +101,13 @@ impl Removals {
     }
 }
 
-/// The metadata of a removal note: the user, a line break and the reason.
+/// Builds the audit metadata of a removal log record: the user name, a line break and the reason.
 pub(super) fn audit(user: &str, reason: &str) -> Bytes {
     let (user, _) = user.split_at(user.floor_char_boundary(AUDIT_USER_MAX_BYTES));
     format!("{user}\n{reason}").into()
 }
 
-/// This node as the leader of a bucket in one term.
+/// A handle for running removal work on a bucket, valid during one term in which this node leads that bucket.
 #[derive(Clone, Copy)]
 pub(super) struct Leader<'a> {
     pub(super) service: &'a Removals,
@@ -130,7 +132,7 @@ impl<'a> Leader<'a> {
         self.leadership.confirm(&self.service.database).await.then_some(()).ok_or(Fault::Retry)
     }
 
-    /// The local replica.
+    /// Returns this node's local database, whose reads are never forwarded to other nodes.
     pub(super) fn database(self) -> &'a Database {
         self.service.database.local()
     }
@@ -162,19 +164,19 @@ impl<'a> Leader<'a> {
         }
     }
 
-    /// Returns the maximum number of events per step, which is small enough to list in one note.
+    /// Returns the maximum number of events that one removal step may process. They must all fit in one log record.
     pub(super) fn step_events(self) -> usize {
         let events = self.service.io.knob(site!("removal.step_events"), REMOVAL_STEP_EVENTS, 8);
         self.database().note_capacity().min(usize::try_from(events).unwrap_or(usize::MAX))
     }
 
-    /// The range for one step from `start` to `last`, inclusive.
+    /// Returns the read range `start..=last`, with the event and byte limits of one removal step.
     pub(super) fn page(self, start: u64, last: u64) -> ReadRange {
         let range = ReadRange::from(start, self.step_events());
         ReadRange { end: last, max_bytes: REMOVAL_STEP_BYTES, ..range }
     }
 
-    /// Returns the outline of the event at a stream version, even if the event is trimmed.
+    /// Returns the outline (ids and removal status) of the event at a stream version, even if the event is trimmed.
     pub(super) async fn outline_version(
         self,
         partition: PartitionId,
@@ -185,7 +187,8 @@ impl<'a> Leader<'a> {
         Ok(self.database().outline_stream(partition, stream_id, range).await?.pop())
     }
 
-    /// Acquires the bucket's `Turn`, waiting until the notes of all earlier turns have committed or failed.
+    /// Acquires the bucket's removal lock (`Turn`). Waits until all log records appended by earlier lock holders have
+    /// committed or failed.
     pub(super) async fn turn(self) -> Result<Turn<'a>, Fault> {
         let mut state = self.state.turn.lock().await;
         if state.leadership != Some(self.leadership) {
@@ -193,7 +196,8 @@ impl<'a> Leader<'a> {
             *state = TurnState { leadership: Some(self.leadership), ..TurnState::default() };
         }
         if state.is_in_doubt {
-            // Appends commit in order, so once this barrier commits, the outcome of the in-doubt note is known.
+            // Append an empty barrier record. Appends commit in order, so once the barrier commits, the earlier removal
+            // record has either committed or failed.
             let (stream, content) =
                 ((self.bucket_id, NoteStream::Ticks), (note::BARRIER_NAME, Bytes::new()));
             let barrier = note::new(&self.service.io, stream, content, ExpectedVersion::Any);
@@ -209,7 +213,8 @@ impl<'a> Leader<'a> {
     }
 }
 
-/// The exclusive right to commit removal notes to a bucket. Its methods keep the cursors of retention up to date.
+/// A lock guard that grants the exclusive right to commit erase, trim and restore records to a bucket. Its methods also
+/// keep the retention cursors up to date.
 pub(super) struct Turn<'a> {
     leader: Leader<'a>,
     state: tokio::sync::MutexGuard<'a, TurnState>,
@@ -246,8 +251,8 @@ impl Turn<'_> {
         self.commit(notes).await
     }
 
-    /// Commits a note that trims `trims`, unless it is empty. The events must have been read as visible during this
-    /// `Turn`.
+    /// Commits a log record that trims the events in `trims`, if there are any. The caller must have read them as
+    /// untrimmed while holding this lock.
     pub(super) async fn trim(
         &mut self,
         partition: PartitionId,
@@ -273,7 +278,8 @@ impl Turn<'_> {
         Ok(())
     }
 
-    /// Commits a note that restores `events`, unless it is empty. The events must have been read during this `Turn`.
+    /// Commits a log record that restores the trimmed `events`, if there are any. The caller must have read them while
+    /// holding this lock.
     pub(super) async fn restore(
         &mut self,
         partition: PartitionId,
@@ -293,13 +299,14 @@ impl Turn<'_> {
         self.leader.database().removal_note(self.leader.bucket_id, removal, audit.clone(), expected)
     }
 
-    /// Commits notes. If the future is dropped, the next turn waits for their outcome.
+    /// Commits the log records in `notes`. If this future is dropped, the next holder of the lock waits until they have
+    /// committed or failed.
     pub(super) async fn commit(&mut self, notes: Vec<Transaction>) -> Result<(), Fault> {
         let leader = self.leader;
         self.state.is_in_doubt = true;
         let outcomes = join_all(notes.into_iter().map(|note| leader.append(note))).await;
-        // Notes refused for a full disk are not in doubt. Writing a barrier after each such attempt would use up the
-        // remaining space.
+        // Records that were refused because the disk is full can never commit, so clear `is_in_doubt`. Otherwise each
+        // attempt would be followed by a barrier record, which would use up the remaining space.
         if outcomes.iter().all(|it| matches!(it, Err(AppendError::DiskFull { .. }))) {
             (self.state.is_in_doubt, self.state.cursors) = (false, Cursors::default());
         }

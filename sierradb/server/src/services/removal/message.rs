@@ -18,23 +18,25 @@ use crate::data::coordinator::Added;
 pub(super) enum Request {
     /// Runs a step on the leader of a bucket.
     Step(u16, Step),
-    /// Waits briefly until the node's files contain no content that was erased up to these marks. The result is `Done`
-    /// or `Pending`.
+    /// Waits briefly until the node has removed from its files all content that was erased up to the given log position
+    /// in each bucket. The result is `Done` or `Pending`.
     AwaitErasure(Vec<Mark>),
     /// Returns the node's wall clock in nanoseconds.
     Clock,
-    /// Runs [`Step::FindTag`] on any replica that has at least `noted` notes.
+    /// Runs [`Step::FindTag`] on a replica, which must have caught up to at least `noted` internal log records in the
+    /// bucket.
     FindTag { query: TagQuery, noted: u64 },
 }
 
-/// A bounded piece of work in one bucket. `audit` is the metadata of its notes.
+/// A bounded part of a removal command, which runs on one bucket's leader. `audit` is the user and reason to store in
+/// the log records that the step commits.
 #[derive(Serialize, Deserialize)]
 pub(super) enum Step {
-    /// Finds the events for as many of the leading ids as fit in one step.
+    /// Looks up the given event ids in order, until the step's time limit is reached.
     Locate(Vec<Uuid>),
     /// Returns the partition key and the last version of a stream.
     Describe(Stream),
-    /// Erases as many of the leading events as fit in one step.
+    /// Erases the given events in order, until the step's size or time limit is reached.
     EraseEvents { events: Vec<Located>, audit: Bytes },
     /// Erases as many versions from `from` to `last` as fit in one step.
     EraseStream { stream: Stream, from: u64, last: u64, audit: Bytes },
@@ -44,9 +46,10 @@ pub(super) enum Step {
     RestoreStream { stream: Stream, audit: Bytes },
     /// Restores the newest trimmed events whose stream id starts with `prefix` and whose sequence is below `before`.
     RestorePrefix { partition: u16, prefix: String, before: u64, audit: Bytes },
-    /// Waits until all earlier steps have an outcome, and returns the bucket's `Mark`.
+    /// Waits until all earlier steps in the bucket have committed or failed, and returns the end position of its
+    /// removal log.
     Settle,
-    /// Continues a dry run in one partition, or begins it.
+    /// Examines the next page of a retention dry run in one partition. If `run` is `None`, starts a new dry run.
     DryRun { partition: u16, rule: Rule, run: Option<DryRun> },
     /// Returns, for each retention rule, the consumer groups that prevent it from trimming.
     Held,
@@ -59,7 +62,8 @@ pub(super) enum Outcome {
     Done,
     Pending,
     Number(u64),
-    /// `ids` is the number of leading ids that were looked up, and `events` are the events found for them.
+    /// The result of `Step::Locate`: the first `ids` event ids of the request were looked up, and `events` were found
+    /// for them.
     Located {
         ids: usize,
         events: Vec<Located>,
@@ -139,16 +143,17 @@ pub(super) struct TagQuery {
 #[derive(Serialize, Deserialize)]
 pub(super) struct Hits {
     pub(super) hits: Vec<Hit>,
-    /// The first place that was not searched, or `None` at the end of the bucket.
+    /// The position at which to continue the search, or `None` if the whole bucket has been searched.
     pub(super) next: Option<BucketPosition>,
-    /// The bucket's total number of notes, or `None` if none of its trims is final.
+    /// The number of internal log records in the bucket, which other replicas must reach before they are searched too.
+    /// `None` if the bucket has no permanent trims, in which case searching the leader is enough.
     pub(super) noted: Option<u64>,
 }
 
 #[derive(Serialize, Deserialize)]
 pub(super) struct Hit {
     pub(super) place: BucketPosition,
-    /// `None` if the event is corrupt.
+    /// The matching event, or `None` if the event at this position is corrupt.
     pub(super) event: Option<Label>,
 }
 
@@ -185,19 +190,19 @@ impl From<Label> for ListedEvent {
     }
 }
 
-/// A position in a bucket's stream of removal notes.
+/// A position in a bucket's removal log: the internal stream whose records (notes) erase, trim and restore events.
 #[derive(Clone, Copy, Serialize, Deserialize)]
 pub(super) struct Mark {
     pub(super) bucket_id: u16,
     pub(super) notes: u64,
-    /// The number of events that the notes up to this position erase.
+    /// The total number of events that were erased in the bucket up to this position.
     pub(super) erased: u64,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Fault {
-    /// The node is not the leader, did not reply, or lost a race with another note. The step may still have taken
-    /// effect.
+    /// The step should be retried, because the node is not the leader, did not reply, or conflicted with a concurrent
+    /// removal. The step may still have taken effect.
     Retry,
     /// The code and the text of an error reply.
     Refused(String, String),

@@ -27,7 +27,7 @@ use super::route::{RETRY, bucket_of, failure};
 use crate::base::errors;
 use crate::base::limits::ERASURE_NOTICE_IDS;
 
-/// The size of an id in the payload, with its quotes and a comma.
+/// The size of one event id in an erasure notice's JSON payload, including its quotes and a comma.
 const ID_BYTES: u64 = 39;
 
 /// Returns the maximum number of event ids in one erasure notice.
@@ -129,7 +129,8 @@ impl Notice<'_> {
             .with_key(Key::Uuid(self.key));
         loop {
             let range = ReadRange::from(from, 1);
-            // `Store::search` may use a replica that lacks the notice of the previous command.
+            // In a cluster, search through the node directly. `Store::search` may read a stale replica and miss the
+            // notice that a previous `EERASE` appended.
             let found = match store.node() {
                 Some(node) => Box::pin(node.search(partition, &search, range)).await,
                 None => Box::pin(store.local().search(partition, &search, range)).await,

@@ -47,7 +47,7 @@ pub(super) fn is_disk_low(service: &Removals) -> bool {
     service.database.local().is_near_reserve()
 }
 
-/// The time between two passes of a rule.
+/// Returns how often each retention rule is applied. The interval has a lower cap while disk space is low.
 pub(super) fn interval(service: &Removals) -> Duration {
     let longest = if is_disk_low(service) { REMOVAL_TICK } else { RETENTION_INTERVAL };
     service.tuning.trim_grace().clamp(REMOVAL_INTERVAL_MIN, longest)

@@ -36,7 +36,8 @@ pub(super) async fn wait_here(service: &Removals, marks: &[Mark]) -> bool {
     !buckets.contains(&false) && log == Some(true)
 }
 
-/// Clears the request log, unless it was started after the erasures in `marks`. Returns false if clearing fails.
+/// Clears the debug request log, unless it was started after all erasures up to the positions in `marks`. Returns false
+/// if clearing fails.
 pub(super) async fn purge_log(service: &Removals, marks: &[Mark]) -> bool {
     let erased = marks.iter().map(|it| (it.bucket_id, it.erased)).collect();
     service.purge.after(erased).await

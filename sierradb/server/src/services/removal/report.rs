@@ -56,7 +56,7 @@ pub(super) enum Topic {
     Grace(NodeId, Duration, Duration),
 }
 
-/// The time of each recent warning.
+/// The time at which each recent warning was logged, used for rate limiting.
 #[derive(Default)]
 pub(super) struct Warnings(Mutex<BTreeMap<Topic, Mono>>);
 

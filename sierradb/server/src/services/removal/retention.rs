@@ -1,7 +1,7 @@
-//! Applies the retention rules on the leader of a bucket, and runs dry runs.
+//! Applies the retention rules on the leader of a bucket, and implements dry runs.
 //!
-//! A *pass* applies one rule to all partitions of the bucket. The passes take turns of limited length, so a rule with a
-//! long history does not delay the others.
+//! A *pass* applies one rule to all partitions of the bucket. Passes run round-robin in time slices, so a rule with a
+//! large backlog does not delay the other rules.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -67,7 +67,7 @@ impl<'a> Passes<'a> {
     /// without affecting the other passes.
     pub(super) async fn next_turn(&mut self) -> Option<Result<Ending, Fault>> {
         let mut pass = self.waiting.pop_front()?;
-        // The pauses of one rule also delay the others, so the most urgent rule sets the pace.
+        // Use the shortest pauses that any waiting rule needs, because pausing this rule delays the other rules too.
         let pace = self.waiting.iter().map(|it| it.pace).fold(pass.pace, Pace::min);
         let ending = pass.take_turn(pace).await;
         if matches!(ending, Ok(Ending::Unfinished)) {
@@ -77,12 +77,12 @@ impl<'a> Passes<'a> {
     }
 }
 
-/// One pass of one rule over a bucket.
+/// The state of applying one retention rule once to all partitions of a bucket.
 struct Pass<'a> {
     leader: Leader<'a>,
     rule: Arc<Rule>,
-    /// One scan per partition. Partitions share the blocks of one log, so the scan that is furthest behind runs next,
-    /// and each block is read once.
+    /// One scan per partition. The scan that is furthest behind runs next, which keeps all scans at about the same
+    /// place in the bucket's shared log, so that each disk block is read only once.
     scans: VecDeque<Scan<'a>>,
     /// The error of a failed partition scan. The scans of the other partitions continue.
     failure: Option<Fault>,
@@ -94,7 +94,7 @@ struct Pass<'a> {
     held_ns: Option<u64>,
     held_by: BTreeSet<String>,
     pace: Pace,
-    /// The sleep time accrued by the work since the last pause.
+    /// The duration of the next pause, which grows with the work done since the last pause.
     pause: Duration,
     /// The number of events that had been appended to the bucket when this pass was last suspended.
     appended: u64,
@@ -102,7 +102,7 @@ struct Pass<'a> {
     passed: u64,
 }
 
-/// The number of events that were ever appended to a bucket.
+/// Returns the total number of events ever appended to the leader's bucket.
 fn appended(leader: Leader<'_>) -> u64 {
     let watch = leader.database().watch_all();
     leader.service.database.partitions_of(leader.bucket_id).map(|it| watch.watermark(it)).sum()
@@ -132,7 +132,8 @@ impl<'a> Pass<'a> {
 
     async fn take_turn(&mut self, pace: Pace) -> Result<Ending, Fault> {
         let (leader, clock) = (self.leader, self.leader.service.io.clock());
-        // `Holds` can be large, so it is loaded for each time slice instead of being kept by every waiting pass.
+        // Reload the consumer groups' positions for each time slice. They can use too much memory for every waiting
+        // pass to keep a copy.
         let holds =
             Box::pin(Holds::load(&leader.service.groups, leader.bucket_id, &self.rule.prefix))
                 .await?;
@@ -160,7 +161,7 @@ impl<'a> Pass<'a> {
         self.finish()
     }
 
-    /// Adjusts the pace, and publishes the lag.
+    /// Ends a time slice: adjusts the pause ratio to the current append rate, and updates the rule's reported lag.
     fn suspend(&mut self) {
         let before = std::mem::replace(&mut self.appended, appended(self.leader));
         let passed = std::mem::take(&mut self.passed) / self.rule.positions();
@@ -220,7 +221,8 @@ impl<'a> Pass<'a> {
             is_valid.transpose()?.filter(|it| *it).ok_or(Fault::Retry)?;
             self.reached_ns = slice.due_ns.unwrap_or(self.began_ns);
         }
-        // Updating the cursor before the trim is safe: if the trim fails, the next `Turn` discards all cursors.
+        // Updating the cursor before the trim is safe, because after a failed trim the next holder of the lock discards
+        // all cursors.
         *turn.cursors().of(partition, &self.rule) = cursor;
         turn.trim(partition, &slice.expired, &audit("", &self.rule.prefix)).await
     }

@@ -31,7 +31,7 @@ pub(super) fn check_support(service: &Removals, feature: Feature) -> Result<(), 
     checked.map_err(|error| errors::of_enable(feature, error))
 }
 
-/// Finds the stream that a command names.
+/// Looks up the partition, partition key and last version of the stream that `EERASE` or `ETRIM` targets.
 pub(super) async fn find_stream(
     service: &Removals,
     stream_id: &StreamId,
@@ -142,8 +142,8 @@ fn serve<'a>(service: &'a Removals, request: &'a Request) -> Fut<'a, Result<Outc
                 let leader = Leader::of(service, *bucket_id).ok_or(Fault::Retry)?;
                 leader.confirm().await?;
                 let outcome = run(leader, step).await;
-                // If this replica was removed during the step, its reads found nothing. Retry instead of wrongly
-                // reporting `NOTFOUND`.
+                // Discard the outcome if this node lost leadership during the step. Its replica may have been removed,
+                // in which case the reads found nothing and `NOTFOUND` would be wrong.
                 if leader.is_current() { outcome } else { Err(Fault::Retry) }
             }
         }

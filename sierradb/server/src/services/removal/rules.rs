@@ -1,11 +1,11 @@
 //! The retention rules, and the commands that change and list them.
 //!
-//! Each note in the `retention` stream of bucket 0 contains all rules as JSON, so only the newest note is read. If that
-//! note is lost, no rules apply. Storing individual changes would be less safe, because losing a deletion would
-//! reactivate its rule.
+//! Each record in the internal `retention` stream of bucket 0 contains all rules as JSON, so only the newest record is
+//! read. If that record is lost, no rules apply. Storing individual changes would be less safe, because losing a
+//! deletion would reactivate its rule.
 //!
-//! A leader rereads the rules while it holds the `Turn` lock for a trim, and a command that changes a rule waits for
-//! that lock on every leader before it replies. So the old rule trims nothing after the reply.
+//! Before each trim, a leader rereads the rules while it holds the bucket's removal lock (`Turn`). A command that
+//! changes a rule waits for that lock on every leader before it replies. So the old rule trims nothing after the reply.
 
 use std::collections::BTreeSet;
 
@@ -68,13 +68,13 @@ impl Rule {
     }
 }
 
-/// The rules as stored in the newest note.
+/// The retention rules as read from the newest record of the internal `retention` stream.
 #[derive(Default)]
 pub(super) struct Stored {
     version: Option<u64>,
     /// Sorted by prefix.
     pub(super) rules: Vec<Rule>,
-    /// Whether the rules were lost, because a repair replaced their note with a placeholder.
+    /// Whether the rules were lost, because a repair replaced their corrupt log record with a placeholder.
     pub(super) is_lost: bool,
 }
 
@@ -184,8 +184,9 @@ async fn stop(
     if existed {
         tracing::info!(target: "sierradb_server::removal::rules", user = user.name, prefix, undo = rest.is_some(), "deleted a retention rule");
     }
-    // An undo need not wait for in-flight trims, because each of its steps acquires the `Turn` lock. A deletion waits
-    // even if the rule is unknown, because an earlier attempt may have deleted the rule and then failed here.
+    // Wait for in-flight trims after a plain deletion. Do so even if the rule was not found, because an earlier attempt
+    // may have deleted it and then failed during this wait. An undo need not wait, because each of its steps acquires
+    // the bucket's removal lock.
     if rest.is_none() && service.database.has_feature(Feature::Trim) {
         settle(service).await?;
     }

@@ -78,7 +78,7 @@ async fn run_steps(
 #[derive(Default, Serialize, Deserialize)]
 pub(super) struct Restored {
     events: u64,
-    /// The error of a trimmed event that could not be read, and was left out.
+    /// The read error, if a trimmed event was not restored because it is unreadable.
     skipped: Option<String>,
 }
 
@@ -94,8 +94,8 @@ pub(super) async fn restore_prefix(
     let (mut events, mut failure) = (Some(0), None);
     for partition in service.database.partitions_of(bucket_id) {
         let mut skipped = restore_partition(service, partition, prefix, audit, &mut events).await?;
-        // A skipped unreadable event may later be restored with the previous event of its stream. A second pass shows
-        // whether it is still trimmed.
+        // An unreadable event that was skipped may have been restored afterwards, together with the previous event of
+        // its stream. So scan the partition again, and report the error only if that event is still trimmed.
         if skipped.is_some() {
             skipped = restore_partition(service, partition, prefix, audit, &mut events).await?;
         }
@@ -185,8 +185,9 @@ pub(super) async fn restore_prefix_step(
         (Vec::new(), BTreeMap::new(), Restored::default());
     'step: while let Some(next) = left.first() {
         let page = match outline_run(leader, partition, left).await {
-            // Skip the unreadable event and end the step, because the event may belong to one of `streams`. A later
-            // step handles it on reaching the previous event of its stream.
+            // Skip the unreadable event and end this step. The event may belong to a stream in `streams`, whose older
+            // events must not be restored without it. A later step tries to restore it together with the previous event
+            // of its stream.
             Err(error)
                 if is_unreadable(&error) && !has_copies(leader.service, leader.bucket_id) =>
             {
@@ -204,7 +205,8 @@ pub(super) async fn restore_prefix_step(
                     else {
                         let more = restore_unreadable(leader, &mut turn, partition, &event, audit);
                         restored.events = Box::pin(more).await?;
-                        // The event may still be trimmed, so the next step looks at it again.
+                        // If newer events were restored, `event` itself may still be trimmed, so include it in the next
+                        // step.
                         position += u64::from(restored.events > 0);
                         break 'step;
                     };

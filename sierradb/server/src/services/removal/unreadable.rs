@@ -25,7 +25,7 @@ pub(super) struct Target {
     pub(super) sequence: u64,
 }
 
-/// The events that one removal note trims.
+/// A batch of events that are trimmed together by one log record.
 #[derive(Default)]
 pub(super) struct Trims {
     pub(super) events: Vec<EventRecord>,
@@ -61,7 +61,7 @@ pub(super) struct Oldest {
     pub(super) next_version: u64,
     /// Whether more events remain to be trimmed in a later step.
     pub(super) has_more: bool,
-    /// The unreadable shared frame that follows `trims`, and its read error.
+    /// If an unreadable multi-stream frame blocks trimming after `trims`, that frame's outline and its read error.
     pub(super) obstacle: Option<(FrameOutline, ReadError)>,
 }
 
@@ -85,7 +85,8 @@ pub(super) struct StreamReader<'a> {
 }
 
 impl StreamReader<'_> {
-    /// The version of the first visible event, or the next version if there is none.
+    /// Returns the version of the stream's first untrimmed event, or the last version plus one if all events are
+    /// trimmed.
     pub(super) async fn first_version(self) -> Result<u64, Fault> {
         let Self { leader, partition, id } = self;
         let end = leader.database().stream_version(partition, id).await?.ok_or(Fault::Retry)? + 1;
@@ -141,7 +142,7 @@ impl StreamReader<'_> {
         }
     }
 
-    /// Up to `max_events` of the oldest visible events before the version `before`.
+    /// Returns up to `max_events` of the stream's oldest untrimmed events with versions below `before`.
     pub(super) async fn oldest(self, before: u64, max_events: usize) -> Result<Oldest, Fault> {
         let Some(last) = before.checked_sub(1) else { return Ok(Oldest::default()) };
         // Fast path: if version `last` is trimmed, all earlier versions are trimmed too.
@@ -191,7 +192,7 @@ impl StreamReader<'_> {
         Ok(oldest)
     }
 
-    /// The events that one step of an undo restores.
+    /// Returns the stream's newest trimmed events that can still be restored, as many as fit in one undo step.
     pub(super) async fn newest(self) -> Result<Newest, Fault> {
         let first_version = self.first_version().await?;
         let mut newest = Newest { first_version, ..Newest::default() };

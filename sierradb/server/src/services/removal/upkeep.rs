@@ -32,7 +32,8 @@ pub(crate) fn start(service: &Arc<Removals>) {
 
 async fn keep_trims(service: &Removals) {
     while !service.database.has_feature(Feature::Trim) {
-        // Keep sampling the clock. Otherwise all clock corrections before the first rule would look like one new jump.
+        // Sample the clock even while trimming is disabled. Otherwise all clock adjustments until then would add up and
+        // be mistaken for one recent jump.
         service.clock.read(service);
         service.io.sleep(REMOVAL_TICK).await;
     }
@@ -49,7 +50,7 @@ async fn keep_clock(service: &Removals) {
     }
 }
 
-/// Applies the rules at intervals, whenever this node leads the bucket.
+/// Periodically applies the retention rules to the bucket while this node leads it.
 async fn keep_rules(service: &Removals, bucket_id: u16) {
     let mut schedule = Schedule::new(service, bucket_id);
     loop {
@@ -77,15 +78,16 @@ async fn keep_rules(service: &Removals, bucket_id: u16) {
     }
 }
 
-/// Decides when the rules of a bucket begin their next passes.
+/// Decides when the retention rules are next applied to a bucket.
 struct Schedule<'a> {
     service: &'a Removals,
     bucket_id: u16,
     /// The start of the current interval.
     since: Mono,
-    /// Whether a pass was interrupted in this interval.
+    /// Whether applying a rule failed with a retryable error in this interval, which shortens the wait for the next
+    /// attempt.
     is_retrying: bool,
-    /// Whether the record of the rules was lost when they were last read.
+    /// Whether the last read found that the stored retention rules were lost. Used to log that warning only once.
     is_lost: bool,
 }
 
@@ -141,8 +143,8 @@ impl<'a> Schedule<'a> {
     }
 }
 
-/// Periodically purges the request log, to cover erasures that this node has missed. The log contains requests for all
-/// buckets, so this polls every bucket's leader.
+/// Periodically purges the debug request log, in case this node was not notified of an erasure. That log contains
+/// requests for all buckets, so every bucket's leader is polled for new erasures.
 async fn keep_request_log(service: &Removals) {
     while !service.database.has_feature(Feature::Redaction) {
         service.io.sleep(REMOVAL_TICK).await;

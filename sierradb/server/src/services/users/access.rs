@@ -162,7 +162,7 @@ async fn close(
 /// returns.
 pub(crate) async fn follow_access(io: &Io, config: &Config, users: &Arc<Users>, node: &Node) {
     let logins = Logins::of(config, users);
-    // The users may have changed since startup published them.
+    // Start with `published` as `None`, so that the first iteration publishes any user changes made since startup.
     let (mut published, mut was_exposed) = (None, false);
     loop {
         io.sleep(FOLLOW).await;

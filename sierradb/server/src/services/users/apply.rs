@@ -14,7 +14,8 @@ use crate::base::limits::USERS_TICK;
 use crate::base::users_error::ChangeError;
 use crate::data::coordinator::{Coordinator, GROUPS, REFRESH_USERS};
 
-/// The parts of a running server that a change of users affects.
+/// The server components that an ACL change needs: the user table, the connections to close, and the coordinator that
+/// notifies other nodes.
 pub(crate) struct UserService {
     pub(crate) users: Arc<Users>,
     pub(crate) clients: Arc<Clients>,
@@ -36,7 +37,8 @@ pub(crate) async fn reload_users(service: &Arc<UserService>) -> Result<(), Chang
     apply_change(service, Change::Reload, None).await.map(drop)
 }
 
-/// Carries out `change` for the connection `by`, and returns how many users it removed.
+/// Applies an ACL change, and returns the number of users that it removed. `by` is the connection that requested it, if
+/// any.
 pub(crate) fn apply_change(
     service: &Arc<UserService>,
     change: Change,
@@ -53,7 +55,8 @@ pub(crate) fn apply_change(
     }
 }
 
-/// Carries out `ACL SHARE` for the connection `by`.
+/// Runs `ACL SHARE`, which replaces the cluster's shared users with this node's stored users. `by` is the requesting
+/// connection.
 pub(crate) fn share_users(
     service: &Arc<UserService>,
     by: &Client,
@@ -112,7 +115,7 @@ impl Effects {
     }
 }
 
-/// The users that were added, changed or removed.
+/// Returns the names of the users that were added, changed or removed between `before` and `after`.
 fn changed_names<'a>(before: &'a Table, after: &'a Table) -> Vec<&'a String> {
     let changed = after
         .iter()

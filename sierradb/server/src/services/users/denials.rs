@@ -27,9 +27,9 @@ pub(crate) struct Denials {
 pub(crate) struct Denial {
     pub(crate) id: u64,
     pub(crate) count: u64,
-    /// `auth`, `command` or `key`.
+    /// The kind of denial: `auth`, `command` or `key`.
     pub(crate) reason: &'static str,
-    /// `multi` between MULTI and EXEC, else `toplevel`.
+    /// `multi` if the request was denied between `MULTI` and `EXEC`, and otherwise `toplevel`.
     pub(crate) context: &'static str,
     pub(crate) object: Object,
     pub(crate) user: String,
@@ -47,7 +47,7 @@ pub(crate) enum Object {
 }
 
 impl Denials {
-    /// Records a wrong login as `user`, by the command `AUTH` or `HELLO`.
+    /// Records a failed attempt to log in as `user`. `command` is `AUTH` or `HELLO`.
     pub(crate) fn login(&self, io: &Io, client: &Client, command: &str, user: &[u8]) {
         let reason = "auth";
         let object = Object::Command(command.to_owned());

@@ -20,7 +20,7 @@ const HEAD: &str = "# The users of SierraDB. After you have edited this file, se
 /// The comment line that marks the following user as copied from another node.
 const COPIED: &str = "# The next user was copied from another node. A user with the same name in auth.users replaces it.";
 
-/// Bytes of the file size limit that are reserved for the `Stamp` line.
+/// The bytes of the users file's size limit that are reserved for the comment line with its log position (`Stamp`).
 const STAMP_BYTES: usize = 256;
 
 /// Users by name.
@@ -30,20 +30,20 @@ pub(super) type Table = BTreeMap<String, Arc<User>>;
 #[derive(Clone, Default)]
 pub(super) struct Document {
     lines: Vec<Line>,
-    /// Present if the file is a copy of the shared users.
+    /// If the file is a copy of the cluster-wide users in the log, the log position and digest of that copy.
     pub(super) stamp: Option<Stamp>,
 }
 
 #[derive(Clone)]
 struct Line {
     text: String,
-    /// `None` for a comment or an empty line.
+    /// The user that this line defines, or `None` for a comment or an empty line.
     user: Option<Arc<User>>,
     is_copied: bool,
 }
 
 impl Document {
-    /// The content of a new file.
+    /// Creates the content of a new users file, which has only the header comment.
     pub(super) fn new() -> Self {
         Self { lines: vec![Line::comment(HEAD)], stamp: None }
     }
@@ -90,7 +90,7 @@ impl Document {
         Ok(Self { lines, stamp })
     }
 
-    /// The text of the file, which is never empty.
+    /// Renders the document as the text of a users file. The text is never empty.
     pub(super) fn text(&self) -> Result<String, UsersError> {
         let mut text = String::new();
         for line in &self.lines {
@@ -110,12 +110,13 @@ impl Document {
         self.lines.iter().filter_map(|line| line.user.as_ref())
     }
 
-    /// The users that were copied from the settings of another node, and are not shared.
+    /// Returns the users that were copied from another node's settings. These users are not stored in the replicated
+    /// log.
     pub(super) fn copies(&self) -> impl Iterator<Item = &Arc<User>> {
         self.lines.iter().filter(|line| line.is_copied).filter_map(|line| line.user.as_ref())
     }
 
-    /// Returns the lines of all users except those that `copies` returns.
+    /// Returns the ACL line of each user, except for users that were copied from another node's settings.
     pub(super) fn own_lines(&self) -> Lines {
         let own =
             self.lines.iter().filter(|line| !line.is_copied).filter_map(|it| it.user.as_ref());
@@ -169,7 +170,7 @@ impl Document {
         self.users().find(|user| user.name == name)
     }
 
-    /// Adds `user`, or replaces the line of the user with its name.
+    /// Adds `user`, replacing any existing user with the same name.
     pub(super) fn put(&mut self, user: User) {
         self.put_line(Line::of(user));
     }
@@ -179,7 +180,7 @@ impl Document {
         self.put_line(Line { is_copied: true, ..Line::of(user) });
     }
 
-    /// Removes a user; `false` if there is none with this name.
+    /// Removes the user `name`, and returns whether it existed.
     pub(super) fn remove(&mut self, name: &str) -> bool {
         let count = self.lines.len();
         self.lines.retain(|line| line.name() != Some(name));
@@ -200,7 +201,7 @@ impl Document {
     }
 }
 
-/// A hash of `lines` that is below 2^53.
+/// Returns a 53-bit hash of `lines`.
 pub(super) fn digest_of(lines: impl Iterator<Item = String>) -> u64 {
     let hash = Sha256::digest(lines.map(|line| line + "\n").collect::<String>());
     hash.iter().take(8).fold(0, |number, byte| number << 8 | u64::from(*byte)) >> 11

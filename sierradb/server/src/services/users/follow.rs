@@ -86,8 +86,8 @@ async fn wait_for_users(sharing: Sharing<'_>, is_newcomer: bool) -> Result<(), S
         return Ok(());
     }
     if has_copy || !sharing.is_enabled() {
-        // Logins must work while bucket 0 is unavailable, so wait only briefly to catch up. The wait keeps a user who
-        // was deleted while this node was down from logging in.
+        // Try to catch up with the log, so that a user who was deleted while this node was down cannot log in. Wait
+        // only briefly, because logins must work even while bucket 0, which stores the users, is unavailable.
         let caught_up = async {
             while sharing.catch_up().await.is_err() && sharing.store.node().is_some() {
                 io.sleep(USERS_STARTUP_PAUSE).await;
@@ -124,7 +124,7 @@ async fn wait_for_users(sharing: Sharing<'_>, is_newcomer: bool) -> Result<(), S
     }
 }
 
-/// Starts the background work, which ends when the server begins to stop.
+/// Spawns the task that keeps this node's users in sync with the log until shutdown begins.
 pub(crate) fn start(service: &Arc<UserService>) {
     let owner = Arc::clone(service);
     let body = async move {

@@ -72,7 +72,7 @@ fn check_effect(rule: &[u8], before: &User, after: &User) {
     assert!(!after.is_unlimited() || Entry::all().all(|it| after.may_run(it)), "{}", after.line());
 }
 
-/// Everything that defines a user, for comparisons.
+/// Formats all properties of a user as a string, so that two users can be compared.
 pub(super) fn describe(user: &User) -> String {
     format!("{} / {} / {}", user.line(), user.summary(), user.is_unlimited())
 }

@@ -178,7 +178,7 @@ mod tests {
 
     const HASH: &str = "#$argon2id$v=19$m=8,t=1,p=1$c2FsdHNhbHQ$aGFzaGhhc2hoYXNoaGFzaA";
 
-    /// A queue, and the connections that wait in it.
+    /// A test fixture with a password hashing queue and the client connections whose logins wait in it.
     #[derive(Default)]
     struct Scene {
         queue: Queue,
@@ -229,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn login_overtakes_a_burst_of_wrong_passwords() {
+    fn unrelated_or_new_login_is_hashed_ahead_of_a_queued_burst_of_wrong_passwords() {
         let (mut scene, ann, bob) = (Scene::default(), user("ann"), user("bob"));
         (0..30).for_each(|nth| drop(scene.push(&ann, 1, &format!("before {nth}"))));
         scene.push(&bob, 1, "other user");
@@ -243,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn half_closed_logins_wait_after_a_failure_and_dropped_ones_are_not_hashed() {
+    fn hasher_delays_half_closed_clients_after_a_failed_login_and_skips_disconnected_clients() {
         let (mut scene, ann) = (Scene::default(), user("ann"));
         (0..60).for_each(|nth| scene.push(&ann, 1, &format!("closed {nth}")).set_closed());
         scene.push(&ann, 1, "open");

@@ -1,12 +1,14 @@
-//! Reads and writes the shared users in the note stream `users` of bucket 0.
+//! Reads and writes the cluster-wide (shared) users, which are stored as internal log records (notes) in the `users`
+//! stream of bucket 0.
 //!
-//! A *replacement* is any number of notes `part` and then one note `replaced`, which together hold all users. Each later note
-//! `changed` holds the users that one change has set or removed. Every note but a part says where the newest replacement
-//! begins, so a reader needs nothing before it. `docs/internals/users.md` describes the payloads.
+//! A full snapshot of the users consists of any number of `part` records and then one `replaced` record. Each later
+//! `changed` record contains the users that one change has set or removed. `replaced` and `changed` records also state
+//! where the newest snapshot begins, so a reader can skip everything before it. `docs/internals/users.md` describes the
+//! payloads.
 //!
 //! Invariants:
-//! - Parts have no effect until their `replaced` is committed.
-//! - A reader reports [`StoredUsers::Damaged`] rather than skip a note, because a skipped note may have revoked access.
+//! - `part` records have no effect until their `replaced` record is committed.
+//! - A reader reports [`StoredUsers::Damaged`] rather than skip a record, because that record may have revoked access.
 
 use std::collections::BTreeMap;
 
@@ -33,7 +35,7 @@ pub(super) type Lines = BTreeMap<String, String>;
 /// The new ACL line of each changed user, or `None` if the user was removed.
 pub(super) type Difference = BTreeMap<String, Option<String>>;
 
-/// The shared users as of one position in the `users` note stream.
+/// The cluster-wide users as of one position in the internal `users` stream.
 #[derive(Clone)]
 pub(super) struct Snapshot {
     pub(super) position: Position,
@@ -42,16 +44,16 @@ pub(super) struct Snapshot {
     start: u64,
 }
 
-/// The result of reading the `users` note stream.
+/// The result of reading the shared users from the log.
 pub(super) enum StoredUsers {
-    /// The stream has no complete snapshot of the users. The value is its number of notes.
+    /// The `users` stream has no complete snapshot of the users. The value is the stream's number of records.
     Nothing(u64),
     Users(Snapshot),
-    /// A note in or after the newest full snapshot of the users is lost or corrupt.
+    /// A log record in or after the newest full snapshot of the users is lost or corrupt.
     Damaged,
 }
 
-/// A handle for reading and writing the `users` note stream through this node.
+/// A handle for reading and writing the internal log records (notes) that store the shared users.
 #[derive(Clone, Copy)]
 pub(super) struct Notes<'a> {
     pub(super) io: &'a Io,
@@ -59,7 +61,7 @@ pub(super) struct Notes<'a> {
 }
 
 impl Notes<'_> {
-    /// The newest note that is committed now.
+    /// Returns the newest committed record of the internal `users` stream, if any.
     pub(super) async fn newest(self) -> Result<Option<EventRecord>, Refusal> {
         self.newest_until(u64::MAX).await
     }
@@ -69,8 +71,8 @@ impl Notes<'_> {
         Ok(self.store.read_notes(STREAM, range).await?.events.pop())
     }
 
-    /// Returns whether `shared` may overwrite a local copy taken at `position`. It may if `shared` has a later epoch,
-    /// or if the stream still contains the note at `position`.
+    /// Returns whether `shared` may overwrite a local copy of the users that was taken at `position`. That is safe if
+    /// `shared` has a later epoch, or if the log still contains the record at `position`.
     pub(super) async fn covers(
         self,
         shared: &Snapshot,
@@ -85,7 +87,7 @@ impl Notes<'_> {
         }
     }
 
-    /// Reads the users that are committed now.
+    /// Reads the latest committed version of the shared users from the log.
     pub(super) async fn read(self) -> Result<StoredUsers, Refusal> {
         match self.try_read().await {
             Err(Refusal::Read { cause }) => {
@@ -191,19 +193,20 @@ impl Notes<'_> {
         Ok(Position { version: event.stream_version + 1, id: event.event_id, epoch })
     }
 
-    /// Returns the maximum bytes of ACL text per note, which leaves ample room for the transaction's overhead.
+    /// Returns the maximum bytes of ACL text per log record. The limit leaves ample room for the transaction's
+    /// overhead.
     fn note_bytes(self) -> usize {
         let half = usize::try_from(self.store.local().max_transaction_bytes() / 2);
         half.map_or(USERS_NOTE_MAX_BYTES, |half| half.min(USERS_NOTE_MAX_BYTES))
     }
 }
 
-/// Returns the expected version for appending to a stream that has exactly `count` notes.
+/// Returns the expected version for appending to a stream that has exactly `count` records.
 pub(super) fn after(count: u64) -> ExpectedVersion {
     count.checked_sub(1).map_or(ExpectedVersion::Empty, ExpectedVersion::Exact)
 }
 
-/// Rebuilds the shared users from a full snapshot and the change notes that follow it.
+/// Rebuilds the shared users from a full snapshot and the change records that follow it in the log.
 #[derive(Default)]
 struct Reader {
     parts: Vec<u8>,
@@ -211,12 +214,12 @@ struct Reader {
 }
 
 impl Reader {
-    /// Applies the next note. Returns `None` if it is malformed or inconsistent with the snapshot that begins at
+    /// Applies the next log record. Returns `None` if it is malformed or inconsistent with the snapshot that begins at
     /// version `start`.
     fn add(&mut self, note: &EventRecord, start: u64) -> Option<()> {
         if note.event_name == PART {
-            // Ignore `part` notes after the snapshot is complete. They are left over from an interrupted later
-            // snapshot.
+            // Once the snapshot is complete, ignore further `part` records. They belong to a later snapshot whose write
+            // was interrupted.
             self.parts.extend(note.payload.iter().filter(|_| self.lines.is_none()));
             return Some(());
         }
@@ -233,8 +236,8 @@ fn join(epoch: u64, number: u64, text: &[u8]) -> Bytes {
     [format!("{epoch} {number}\n").as_bytes(), text].concat().into()
 }
 
-/// Parses a `replaced` or `changed` note into its epoch, the version at which its base snapshot begins, and its ACL
-/// text.
+/// Parses a `replaced` or `changed` log record into its epoch, the version at which its base snapshot begins, and its
+/// ACL text.
 fn split(note: &EventRecord) -> Option<(u64, u64, &[u8])> {
     let mut pieces = note.payload.splitn(2, |byte| *byte == b'\n');
     let (epoch, number) = str::from_utf8(pieces.next()?).ok()?.split_once(' ')?;

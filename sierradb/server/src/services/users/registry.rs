@@ -77,13 +77,13 @@ impl Users {
         self.all().get(std::str::from_utf8(name).ok()?).cloned()
     }
 
-    /// A number below 2^53 that is equal on nodes whose users have the same names, flags, key patterns, permissions and
-    /// number of passwords. Nothing in it derives from a password.
+    /// Returns a 53-bit hash for comparing the users of different nodes. It covers names, flags, key patterns,
+    /// permissions and the number of passwords, but not the passwords themselves.
     pub(crate) fn digest(&self) -> u64 {
         digest_of(self.all().values().map(|user| user.summary()))
     }
 
-    /// The version of the shared users that this node has, or 0 if it does not share them.
+    /// Returns the version of this node's copy of the cluster-wide users, or 0 if the node has only local users.
     pub(crate) fn version(&self) -> u64 {
         self.sharing.version()
     }

@@ -60,7 +60,7 @@ pub(crate) fn judge(io: &Io, user: &User, command: &AnyCommand) -> Result<(), Re
     }
 }
 
-/// Whether `user` may run a command at all, whatever its arguments are.
+/// Checks that `user` has permission for the command `entry`, without checking access to any streams.
 pub(crate) fn judge_name(user: &User, entry: Entry) -> Result<(), Refusal> {
     match entry.spec.runs_before_login() || user.may_run(entry) {
         true => Ok(()),
@@ -72,7 +72,7 @@ fn command_denied(user: &User, entry: Entry) -> Refusal {
     Refusal::CommandDenied { user: user.name.clone(), command: entry.name() }
 }
 
-/// The user must be allowed to append to every stream that a retention rule can trim.
+/// Checks that `user` may append to every stream that a retention rule for `prefix` can trim.
 fn judge_rule(user: &User, prefix: &str) -> Result<(), Refusal> {
     if user.has_all_from(Access::Write, prefix.as_bytes()) {
         return Ok(());
@@ -80,7 +80,7 @@ fn judge_rule(user: &User, prefix: &str) -> Result<(), Refusal> {
     Err(Refusal::PrefixDenied { user: user.name.clone(), prefix: Quoted::new(prefix.as_bytes()) })
 }
 
-/// The user must be allowed to read every stream in which `filter` can match an event.
+/// Checks that `user` may read every stream in which `filter` can match an event.
 pub(crate) fn judge_filter(io: &Io, user: &User, filter: &Filter) -> Result<(), Refusal> {
     if filter.alternatives.is_empty() {
         return all_from(user, b"");
@@ -88,7 +88,7 @@ pub(crate) fn judge_filter(io: &Io, user: &User, filter: &Filter) -> Result<(), 
     filter.alternatives.iter().try_for_each(|selector| judge_selector(io, user, selector))
 }
 
-/// The user must be allowed to read every stream in which `selector` can match an event.
+/// Checks that `user` may read every stream in which `selector` can match an event.
 fn judge_selector(io: &Io, user: &User, selector: &Selector) -> Result<(), Refusal> {
     if selector.prefixes.is_empty() {
         return all_from(user, b"");

@@ -38,7 +38,7 @@ pub(super) struct SharingState {
     pub(super) is_external: bool,
     /// Whether the users file existed at startup, or was written since.
     has_file: AtomicBool,
-    /// Whether the directory has the marker [`marker::NEW`].
+    /// Whether the database is new and has not shared its initial users yet, as recorded by the file [`marker::NEW`].
     is_new: AtomicBool,
     /// Whether some ACL changes are in effect but could not be saved to the users file.
     is_unsaved: AtomicBool,
@@ -76,7 +76,8 @@ impl SharingState {
     }
 
     pub(super) fn summary(&self) -> SharedUsers {
-        // The position is set before `is_new` is cleared, so they are read in the opposite order.
+        // Read `is_new` before the position. The writer sets the position before it clears `is_new`, so this order
+        // cannot miss both.
         if self.is_new() {
             return SharedUsers::Pending;
         }
@@ -95,13 +96,13 @@ impl SharingState {
     }
 }
 
-/// How a node's users compare with the log.
+/// The result of comparing a node's users with the shared users in the log.
 pub(super) enum Status {
     /// The node's users are not shared through the log.
     Local,
     /// The node has the newest shared users.
     Current(Snapshot),
-    /// Notes with shared users were lost from the log, so the node keeps its local copy.
+    /// The log has lost records of the shared users, so the node keeps its local copy.
     Stranded,
 }
 
@@ -162,7 +163,7 @@ impl<'a> Sharing<'a> {
         let removed = self.update(Update::Local(change)).await?.removed;
         self.state().has_file.store(true, Ordering::SeqCst);
         let io = self.notes().io;
-        // The background task retries, and logs a failure.
+        // Try to copy the change to the log now. Ignore any failure, because the background task retries and logs it.
         io.timeout(USERS_CHANGE_TIMEOUT, self.catch_up()).await;
         Ok(removed)
     }
@@ -207,7 +208,8 @@ impl<'a> Sharing<'a> {
         self.retry(|| async move {
             let replaced = match self.notes().read().await? {
                 StoredUsers::Users(shared) => {
-                    // A node that merely lags must not undo the changes that it has missed.
+                    // Catch up with the log first. Otherwise a lagging node would share its outdated users and revert
+                    // the changes that it has missed.
                     if self.known().await.stamp.is_some() {
                         self.compare().await?;
                     }
@@ -221,7 +223,7 @@ impl<'a> Sharing<'a> {
         .await
     }
 
-    /// Synchronises the users file with the log. Returns false if lost notes make that impossible.
+    /// Synchronises the users file with the log. Returns false if that is impossible because log records were lost.
     pub(super) async fn catch_up(self) -> Result<bool, ChangeError> {
         if !self.is_active() {
             return Ok(true);
@@ -241,8 +243,8 @@ impl<'a> Sharing<'a> {
         Ok(!matches!(self.retry(|| self.compare()).await?, Status::Stranded))
     }
 
-    /// Like [`Self::catch_up`], for a node that has no copy of the shared users yet. It detects lost notes by checking
-    /// the log against the positions that its peers report.
+    /// Like [`Self::catch_up`], but for a node that has no copy of the shared users yet. Detects lost log records by
+    /// checking that the log covers the position of each peer's copy.
     pub(super) async fn take_first_copy(self) -> Result<bool, ChangeError> {
         let peers = self.store.node().map(|node| node.peer_access()).unwrap_or_default();
         let found = self.notes().read().await?;
@@ -306,9 +308,11 @@ impl<'a> Sharing<'a> {
         Ok(Status::Current(shared))
     }
 
-    /// Writes the initial shared users of a new database. `count` is the number of notes already in the `users` stream.
+    /// Writes the initial shared users of a new database. `count` is the number of records already in the `users`
+    /// stream.
     async fn begin(self, known: &Document, count: u64) -> Result<Status, Stop> {
-        // Write no notes on an unused single node, because a non-empty data directory cannot join a cluster.
+        // Write nothing to the log while a single-node server has no events or no stored users, because a data
+        // directory with a non-empty log cannot join a cluster.
         let is_unused = || known.own_lines().is_empty() || !has_events(self.store.local());
         if self.store.node().is_none() && is_unused() {
             return Ok(Status::Local);
@@ -332,14 +336,16 @@ impl<'a> Sharing<'a> {
             copies.into_iter().for_each(|user| known.put(user));
         }
         let lines: Lines = known.own_lines();
-        // Using the wall clock makes the new epoch greater than any epoch whose notes were lost.
+        // Use at least the wall-clock time as the new epoch, so that it also exceeds the epochs of any lost log
+        // records.
         let last = epoch.max(known.position().map_or(0, |it| it.epoch));
         let epoch = last.saturating_add(1).max(self.notes().io.clock().wall().0);
         let shared = self.notes().replace(lines, epoch, expected).await.map_err(stop_of)?;
         Ok(self.published(shared, known).await?)
     }
 
-    /// Records that the log has the users of `known`.
+    /// Updates this node's position in the shared users, after the users in `known` were written to the log as
+    /// `shared`.
     async fn published(self, shared: Snapshot, known: Document) -> Result<Snapshot, UsersError> {
         if self.store.node().is_some() {
             self.update(Update::Copy(shared.clone(), Some(known))).await?;

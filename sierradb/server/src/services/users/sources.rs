@@ -32,9 +32,9 @@ pub(super) struct Sources {
     pub(super) io: Io,
     pub(super) dir: PathBuf,
     pub(super) path: PathBuf,
-    /// Whether `auth.users_file` names the path. Then the file must exist.
+    /// Whether `path` was set explicitly with `auth.users_file`, in which case the file must exist.
     is_named: bool,
-    /// The users of `auth.users`.
+    /// The users that are defined in the `auth.users` setting.
     fixed: Table,
     /// The value of `auth.password`.
     password: Option<String>,
@@ -43,14 +43,14 @@ pub(super) struct Sources {
 /// An operation on the users file.
 #[derive(Clone)]
 pub(crate) enum Change {
-    /// Reads the file again, for `ACL LOAD`.
+    /// Rereads the users file for `ACL LOAD`.
     Load,
-    /// Reads the file again, for SIGHUP. The file may be missing if the server has no stored users.
+    /// Rereads the users file after SIGHUP. The file may be missing if the server has no stored users.
     Reload,
     Write(Edit),
 }
 
-/// A change that writes the file.
+/// An ACL change that rewrites the users file.
 #[derive(Clone)]
 pub(crate) enum Edit {
     Set {
@@ -58,7 +58,7 @@ pub(crate) enum Edit {
         rules: Vec<Bytes>,
     },
     Remove(Vec<Bytes>),
-    /// Changes no user, and creates the file if it is missing.
+    /// `ACL SAVE`, which modifies no user but creates the users file if it is missing.
     Save,
     /// Adds the users from a peer's ACL lines, unless they are defined locally, and makes `default` require a login.
     Adopt(String),
@@ -66,7 +66,7 @@ pub(crate) enum Edit {
     AdoptLimited(String),
 }
 
-/// The result of a change.
+/// The result of an ACL change, including the new content of the users file.
 pub(super) struct Changed {
     pub(super) stored: Document,
     /// How many users [`Edit::Remove`] has removed.
@@ -79,8 +79,8 @@ pub(super) struct Changed {
 pub(super) enum Update {
     /// A change to the local users file that does not involve the shared users in the log.
     Local(Change),
-    /// Overwrites the users file with the shared users. If this node made the change, the `Document` is the file
-    /// content that it planned.
+    /// Overwrites the users file with the shared users from the log. If the change originated on this node, the
+    /// `Document` is the file content that `Sources::plan` computed for it.
     Copy(Snapshot, Option<Document>),
 }
 
@@ -103,7 +103,7 @@ impl Sources {
         })
     }
 
-    /// Reads the file at startup. Also returns whether it exists.
+    /// Reads the users file at startup. Also returns whether that file exists.
     pub(super) async fn read_first(&self) -> Result<(Document, bool), UsersError> {
         let text = match self.is_named {
             true => Some(file::read(&self.io, &self.path).await?),

@@ -6,15 +6,15 @@ use uuid::Uuid;
 
 const START: &str = "# Copy of the shared users (do not edit this line):";
 
-/// A position in the `users` note stream, which identifies one version of the shared users.
+/// A position in the internal `users` stream, which identifies one version of the cluster-wide users.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Position {
-    /// The number of notes in the stream up to this position.
+    /// The number of records in the internal `users` stream up to this position.
     pub(super) version: u64,
-    /// The event id of the last note. The version alone is ambiguous, because it can be reused after `sierradb
-    /// recover`.
+    /// The event id of the last log record at this position. `version` alone is ambiguous, because it can be reused
+    /// after `sierradb recover`.
     pub(super) id: Uuid,
-    /// A number that increases with each `ACL SHARE`, even if earlier notes were lost.
+    /// A number that increases with each `ACL SHARE`, even if earlier log records were lost.
     pub(super) epoch: u64,
 }
 

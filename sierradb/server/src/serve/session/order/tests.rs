@@ -97,7 +97,7 @@ fn remaining_replies_stay_in_order_after_a_partial_drain() {
 }
 
 #[test]
-fn reads_beyond_the_byte_budget_are_deferred_to_the_next_turn() {
+fn reads_beyond_the_byte_limit_per_poll_are_deferred_to_the_next_poll() {
     let mut order = Order::default();
     for _ in 0..5 {
         let reply = Reply::Encoded(bytes::BytesMut::zeroed(MAX_TURN_READ_BYTES / 2));

@@ -1,4 +1,4 @@
-//! The entry point through which a fuzzer checks how the shared users are read from their notes.
+//! The fuzzing entry point for reading the shared users from their internal log records (notes).
 
 use std::path::Path;
 
@@ -9,10 +9,12 @@ use sierradb_io::Io;
 use super::{CHANGED, Lines, Notes, PART, REPLACED, Snapshot, StoredUsers};
 use crate::data::store::Store;
 
-/// Stores notes with these event names and payloads in a new database in `dir`, and reads the users.
+/// Creates a database in `dir`, appends the `(event name, payload)` pairs in `input` to its internal `users` stream,
+/// and reads the users back.
 ///
 /// # Panics
-/// If the disk fails, or the reader invents a user, skips an unknown note, or does not find a later change or replacement.
+/// Panics if the disk fails, or if the reader invents a user, skips an unknown record, or misses a later change or
+/// snapshot.
 pub async fn check_user_notes(io: &Io, dir: &Path, input: &[(&str, &[u8])]) {
     let store = open(io, dir).await;
     let (notes, mut names) = (Notes { io, store: &store }, Vec::new());

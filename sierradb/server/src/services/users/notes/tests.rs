@@ -10,7 +10,7 @@ fn line(name: &str, patterns: u64) -> (String, String) {
 }
 
 #[test]
-fn written_users_are_read_back_from_a_bounded_number_of_notes() {
+fn written_users_are_read_back_from_a_bounded_number_of_log_records() {
     run(0, |host| async move {
         let (io, mut random) = (host.boot(), Prng::new(1));
         let notes = Notes { io: &io, store: &open(&io, "/data".as_ref()).await };
@@ -63,7 +63,7 @@ fn partially_written_user_snapshot_is_ignored() {
 }
 
 #[test]
-fn malformed_user_note_is_reported_as_damage_until_the_next_snapshot() {
+fn malformed_users_log_record_is_reported_as_corruption_until_the_next_snapshot() {
     let strange = [
         (sierradb::repair::LOST_EVENT_NAME, ""),
         (CHANGED, ""),

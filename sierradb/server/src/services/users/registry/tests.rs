@@ -5,11 +5,11 @@ use sierradb_io::sim::run;
 use super::*;
 use crate::base::config::{self, ConfigFile, Machine};
 
-/// The SHA-256 of `foobar`, and another hash.
+/// An ACL password rule with the SHA-256 of `foobar`. `OTHER` is a rule with a different hash.
 const FOOBAR: &str = "#c3ab8ff13720e8ad9047dd39466b3c8974e592c2fa383d4a3960714caef0c4f2";
 const OTHER: &str = "#03ab8ff13720e8ad9047dd39466b3c8974e592c2fa383d4a3960714caef0c4f2";
 
-/// The users of a server that starts in `dir` with these settings.
+/// Loads the users as a server does at startup, with the data directory `dir` and the TOML text `settings`.
 async fn start(io: &Io, dir: &str, settings: &str) -> Result<Arc<Users>, UsersError> {
     let text = format!("dir = '{dir}'\n{settings}");
     let file = Some(ConfigFile { name: "test.toml".to_owned(), text });
@@ -26,7 +26,7 @@ fn admits(users: &Users, name: &'static str, password: &'static str) -> bool {
 }
 
 #[test]
-fn the_digest_covers_permissions_and_ignores_passwords_and_the_order_of_rules() {
+fn users_digest_depends_on_permissions_but_not_on_password_values_or_rule_order() {
     run(0, |host| async move {
         let io = host.boot();
         let digest = async |rules: String| {
@@ -56,7 +56,7 @@ fn new_node_keeps_users_copied_from_a_peer_until_its_settings_override_them() {
 }
 
 #[test]
-fn node_that_adopted_a_login_requirement_later_accepts_auth_password() {
+fn node_that_copied_a_login_requirement_accepts_a_password_configured_afterwards() {
     run(0, |host| async move {
         let io = host.boot();
         let exported = start(&io, "/a", "auth.password = 'hush'").await.unwrap().export();
@@ -86,7 +86,7 @@ fn startup_fails_if_removing_auth_users_would_allow_anonymous_access() {
 }
 
 #[test]
-fn with_auth_password_resetting_the_default_user_is_refused_unless_it_ends_up_disabled() {
+fn default_user_with_a_configured_password_can_be_reset_only_if_left_disabled() {
     run(0, |host| async move {
         let io = host.boot();
         let users = start(&io, "/a", "auth.password = 'hush'").await.unwrap();

@@ -16,7 +16,7 @@ use crate::services::users::notes::{Difference, Lines, Snapshot};
 use crate::services::users::user::User;
 
 impl Sources {
-    /// The changes that turn the `shared` users into those of `stored`.
+    /// Returns the users that must be set or removed to make `shared` match the users file `stored`.
     pub(in crate::services::users) fn difference(
         &self,
         shared: &Lines,
@@ -42,7 +42,8 @@ impl Sources {
         self.fixed.contains_key(name)
     }
 
-    /// Puts the shared users into effect, even if the file cannot be written.
+    /// Merges the shared users into the local users and tries to save them in the users file. A write error is returned
+    /// in `Changed::unsaved`, so that the users still take effect.
     pub(super) async fn copy(
         &self,
         known: &Document,
@@ -51,8 +52,8 @@ impl Sources {
     ) -> Result<Changed, UsersError> {
         let is_planned = planned.is_some();
         let base = planned.unwrap_or_else(|| known.clone());
-        // Drop users that were copied from a peer before sharing began. Those copies include the peer's stored users,
-        // which the shared users now replace.
+        // On first receiving the shared users of an existing database, drop the users that were copied from a peer
+        // earlier. They include that peer's stored users, which the shared users now replace.
         let keeps_copies =
             known.stamp.is_some() || marker::NEW.exists(&self.io, &self.dir).await.unwrap_or(false);
         let stored = self.with_shared(base, shared, keeps_copies)?;
@@ -101,11 +102,13 @@ impl Sources {
         let path = file::follow_links(&self.io, &self.path).await?;
         let old = file::read_if_present(&self.io, &path).await?;
         let mut content = stored.clone();
-        // A planned change has already read the file and includes its edits.
+        // Look for manual edits in the users file. A change planned on this node can skip this, because planning has
+        // already read them.
         if let Some(text) = old.as_ref().filter(|text| !is_planned && !is_blank(text)) {
             match self.parse(text, known) {
-                // Preserve manual edits that `ACL LOAD` has not loaded yet. This requires a matching stamp: an
-                // unstamped file may just be the original file, still in place because writes failed.
+                // Preserve manual edits that `ACL LOAD` has not loaded yet, but only if the file's version comment
+                // (stamp) matches. A file without that comment may predate sharing, and still be there only because
+                // writes failed.
                 Ok(mut found) if known.is_exact_copy() && found.stamp == known.stamp => {
                     found.repeat_change(known, stored);
                     content = found;

@@ -16,7 +16,8 @@ use crate::services::users::fuzz::{describe, may_hash_slowly};
 pub struct UsersInput<'a> {
     /// The content of the users file.
     pub file: &'a [u8],
-    /// `set <name> <rule> …`, `remove <name> …`, `adopt <lines>` or `limit <lines>`. Anything else is `ACL SAVE`.
+    /// The ACL change to apply: `set <name> <rule> …`, `remove <name> …`, `adopt <lines>` or `limit <lines>`. Anything
+    /// else means `ACL SAVE`.
     pub change: &'a str,
     /// The value of `auth.users`.
     pub users: &'a str,
@@ -68,7 +69,7 @@ pub async fn check_users_file(io: &Io, dir: &Path, input: UsersInput<'_>) -> boo
     true
 }
 
-/// Replaces the file, and reads it as a server does at startup.
+/// Overwrites the users file with `file`, and reads it as a server does at startup.
 async fn start(sources: &Sources, file: &[u8]) -> Result<Document, String> {
     let file = Bytes::copy_from_slice(file);
     sources.io.replace_file(&sources.dir, FILE_NAME, file).await.expect("the disk works");

@@ -47,8 +47,8 @@ impl User {
         };
         for wider in self.streams.iter().filter(|wider| wider.includes(new)) {
             let (earlier, later) = (patterns(earlier), patterns(later));
-            // Accept the redundant pattern if the same request also contains the wider pattern, unless it follows that
-            // pattern and looks like an attempt to restrict it.
+            // A redundant pattern is accepted only if this request also contains the wider pattern. Even then, refuse
+            // it if it comes after the wider pattern and appears meant to narrow it, as in `~* ~order-*`.
             let is_named = earlier.iter().chain(&later).any(|it| it.glob == wider.glob);
             let restricts = wider.glob == "*" || new.only.is_some();
             if !is_named || (restricts && wider.only.is_none() && earlier.contains(wider)) {

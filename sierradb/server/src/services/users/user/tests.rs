@@ -7,7 +7,7 @@ use super::*;
 /// SHA-256 of `foobar`.
 const FOOBAR: &str = "#c3ab8ff13720e8ad9047dd39466b3c8974e592c2fa383d4a3960714caef0c4f2";
 
-/// Builds a user from the valid ones of `rules`, and also returns the first error.
+/// Applies the space-separated ACL `rules` to a new user, skipping invalid rules. Returns the user and the first error.
 fn made(rules: &str) -> (User, Result<(), RuleError>) {
     run(0, |host| async move {
         let (io, mut user) = (host.boot(), User::new(b"ann").unwrap());
@@ -61,7 +61,7 @@ fn invalid_acl_rules_return_specific_errors() {
 }
 
 #[test]
-fn subscriptions_are_revoked_with_the_read_category_but_not_granted_with_it() {
+fn revoking_the_read_category_denies_subscribing_but_granting_it_does_not_allow_it() {
     let delivering = ["esub", "epsub", "subscribe", "psubscribe", "ebackup|read"];
     let allowed = |rules| {
         let user = user(rules);
@@ -82,7 +82,7 @@ fn requested(stored: &str, rules: &str) -> Result<(), String> {
 }
 
 #[test]
-fn ineffective_rules_are_refused_by_setuser_but_accepted_in_stored_lines() {
+fn acl_rules_without_effect_are_refused_by_setuser_but_accepted_in_the_users_file() {
     let refused = [
         ("~*", "~order-*", "rule 1: adding a pattern after ~* "),
         ("on", "allkeys ~order-*", "rule 2: adding a pattern after ~* "),
