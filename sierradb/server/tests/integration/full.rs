@@ -1,7 +1,8 @@
 //! Tests a full disk: appends fail with `MISCONF` until space is freed, while everything else keeps working.
 //!
-//! If this process may mount, the test fills a small file system. Otherwise it sets the minimum of free space above
-//! what the disk has, which takes the same path through the server except for the failing allocation.
+//! If this process is permitted to mount file systems, the test fills a small one. Otherwise it sets
+//! `storage.min_free_bytes` above the disk's free space, which exercises the same server code except that no allocation
+//! actually fails.
 
 use std::path::Path;
 use std::time::{Duration, Instant};

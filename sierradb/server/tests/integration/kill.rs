@@ -46,7 +46,7 @@ use writers::{Writer, check, read_all, settle};
 /// The number of kills in the long variant of the test.
 const ROUNDS: u64 = 10;
 const WRITERS: u64 = 12;
-/// Startup takes well under 2 s on an idle machine. This limit allows for busy test machines.
+/// The longest allowed server startup. Startup takes well under 2 s on an idle machine, but test machines may be busy.
 const START_LIMIT: Duration = Duration::from_secs(20);
 
 /// Starts a server with `threads` serving threads. If `threads` is 1, that thread also writes and syncs the log.
@@ -54,14 +54,16 @@ fn start(dir: &Path, threads: u64) -> Process {
     start_node(dir, &[("SIERRA_THREADS_SERVE", &threads.to_string())]).ready()
 }
 
-/// Runs `rounds` rounds of writing, killing and checking, and returns a summary.
+/// Kills the server `rounds` times while writers append, checks the stored events after each restart, and returns a
+/// summary.
 fn campaign(rounds: u64) -> String {
     let dir = tempfile::tempdir().unwrap();
     let mut writers: Vec<Writer> = (0..WRITERS).map(Writer::new).collect();
     let mut prng = Prng::new(1999);
     let (mut slowest, mut unknown_stored, mut unknown_absent) = (Duration::ZERO, 0, 0);
     for round in 0..rounds {
-        // Alternate between one thread that also writes and syncs, and dedicated writer threads.
+        // Alternate between two thread setups: a single thread that serves clients and writes the log, and separate
+        // writer threads.
         let process = start(dir.path(), 1 + round % 2);
         slowest = slowest.max(process.started.elapsed());
         assert!(slowest < START_LIMIT, "a start took {slowest:?} by round {round}");

@@ -4,7 +4,8 @@ use std::net::{SocketAddr, TcpListener, UdpSocket};
 use std::ops::Range;
 use std::sync::Mutex;
 
-/// This range is below the ephemeral ports of Linux and macOS, which any other socket may get at any time.
+/// The ports to reserve from. They are below the ephemeral port ranges of Linux and macOS, so the OS never assigns them
+/// to other sockets.
 const RANGE: Range<u16> = 20_000..32_000;
 
 /// UDP sockets that act as locks: each keeps other tests and test processes from picking the same TCP port until this

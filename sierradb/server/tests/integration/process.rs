@@ -37,7 +37,8 @@ pub(crate) fn until(mut condition: impl FnMut() -> bool) {
     eventually("a condition", || condition().then_some(()));
 }
 
-/// Reports a skipped test. The test runner would hide the output of `eprintln` for a passing test.
+/// Reports a skipped test by writing directly to stderr, because the test runner hides the `eprintln` output of passing
+/// tests.
 pub(crate) fn skip(what: &str) {
     std::io::stderr().write_all(format!("LEFT OUT: {what}\n").as_bytes()).unwrap();
 }

@@ -10,7 +10,7 @@ pub(crate) struct SmallDisk {
 }
 
 impl SmallDisk {
-    /// Returns `None` where mounting is not permitted.
+    /// Mounts a tmpfs of `size_bytes`. Returns `None` if this process is not permitted to mount.
     pub(crate) fn mount(size_bytes: u64) -> Option<Self> {
         let at = tempfile::tempdir().unwrap();
         let mount = Command::new("mount")

@@ -1,4 +1,5 @@
-//! The examples of README.md: `console` fences with `$ command` lines and what they print.
+//! Extracts the examples from a Markdown page: the `$ command` lines in `console` code blocks, and their expected
+//! output.
 
 /// One command and its output, as the README shows them.
 #[derive(Debug)]

@@ -12,7 +12,7 @@ use crate::clients::server::Server;
 /// The number of kills in the long variant of the test.
 const KILLS: usize = 100;
 
-/// The name of the final event, whose payload is the number of other events.
+/// The name of the event that marks the end of the test. Its payload is the number of events appended before it.
 const LAST: &str = "Last";
 
 /// The number of streams, which are spread over several partitions.

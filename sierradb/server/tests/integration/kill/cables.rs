@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-/// The interval at which a blocked proxy thread checks whether its cable is restored.
+/// The interval at which a blocked proxy thread checks whether the simulated network partition has ended.
 const PAUSE: Duration = Duration::from_millis(5);
 
 /// The proxies between all nodes, keyed by source and destination node.

@@ -25,7 +25,8 @@ const NODES: usize = 3;
 /// The number of faults in the long variant of the test, enough to inject each kind of fault twice.
 const ROUNDS: usize = 12;
 const WRITERS: u64 = 9;
-/// The time limit for recovery. A failover takes about two seconds, but test machines are busy.
+/// The longest time that the cluster may take to recover from a fault. A failover takes about two seconds, but test
+/// machines may be busy.
 const BACK_LIMIT: Duration = Duration::from_secs(30);
 
 /// A fault that the test injects into the cluster.
@@ -164,7 +165,7 @@ struct Campaign {
     writers: Vec<Writer>,
     followers: Vec<Follower>,
     prng: Prng,
-    /// The numbers of unacknowledged appends that were and were not stored.
+    /// How many appends with an unknown outcome turned out to be stored, and how many did not.
     unknown: (u64, u64),
     /// The longest time for appends to resume after a fault.
     slowest: Duration,

@@ -70,7 +70,8 @@ fn any_node_can_be_replaced_after_disk_loss_without_changing_its_command_line() 
     let as_default = units[2].ask(&[], "AUTH secret");
     assert!(matches!(as_default, Some(Reply::Error(_))), "the join password is nobody else's");
 
-    // The target of `--join` is down, so the empty node learns its id from the member that connects to it.
+    // Kill node 0, which is node 2's `--join` target. After losing its disk, node 2 must then learn its node id from
+    // node 1, which connects to it.
     units[0].kill();
     units[2].lose_disk().start().logs("sierradb cluster replace 2");
     units[0].start().logs(READY);
@@ -99,7 +100,8 @@ fn founding_nodes_that_lose_their_disks_do_not_form_a_second_cluster() {
         }
     }
     founders.iter().for_each(|unit| unit.logs("INCARNATION_CHANGED"));
-    // The founders remember that the cluster exists, even when its last member is down.
+    // After a restart, the founding nodes still know that the old cluster exists, even though its only surviving member
+    // is now down.
     fourth.kill();
     for unit in &mut founders {
         unit.kill().start();

@@ -34,7 +34,7 @@ fn wait_for_compaction(unit: &Unit) {
 #[test]
 fn stream_erasure_skips_a_corrupt_block_and_reports_the_unreadable_events() {
     let mut unit = Unit::new(&[], &SETTINGS).started();
-    // Erase a stream early, so that the first block, which is corrupted below, also contains removal notes.
+    // Erase a stream early, so that the first block, which is corrupted below, also contains an erasure's log record.
     call(&unit, "EAPPEND earlier E PAYLOAD secret");
     call(&unit, "EERASE STREAM earlier");
     call(&unit, "EWRITE w EVENT neighbour E TAG customer:7");
@@ -42,7 +42,8 @@ fn stream_erasure_skips_a_corrupt_block_and_reports_the_unreadable_events() {
     assert_eq!(call(&unit, "ETRIM s BEFORE 12"), Reply::Number(12));
     call(&unit, "EWRITE live EVENT s E TAG customer:7 PAYLOAD Lovelace");
     wait_for_compaction(&unit);
-    // A clean shutdown saves the removal state. Without it, a corrupt removal note would fail all reads.
+    // Shut down cleanly, which saves the set of erased and trimmed events. Otherwise that set would be rebuilt from the
+    // log, and the corrupt erasure record would make all reads fail.
     unit.signal("TERM");
     unit.logs("goodbye");
     flip_bit(&first_segment(unit.kill()), 4096 + 20);

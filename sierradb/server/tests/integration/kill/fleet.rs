@@ -50,7 +50,8 @@ impl Site {
         start_node(&self.dir(node), &[&own, settings].concat())
     }
 
-    /// Joins a node through `at`. Its configured bucket count deliberately differs from the cluster's.
+    /// Starts `node` and joins it to the cluster through the server at `at`. The node is deliberately configured with a
+    /// different bucket count than the cluster has.
     pub(crate) fn join(&self, node: usize, at: SocketAddr) -> Process {
         let settings = [("SIERRA_CLUSTER_JOIN", &*at.to_string()), ("SIERRA_BUCKET_COUNT", "8")];
         self.begin(node, &settings).ready()

@@ -1,4 +1,4 @@
-//! Reads over erased and trimmed events, through nodes with and without a replica.
+//! Tests reading streams that have erased and trimmed events, through nodes with and without a replica of them.
 
 use crate::kill::cluster::Cluster;
 use crate::kill::raw::Reply;

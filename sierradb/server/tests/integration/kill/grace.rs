@@ -1,4 +1,4 @@
-//! Nodes of a cluster that disagree about `trim.grace_ms`.
+//! Tests a cluster whose nodes have different values of `trim.grace_ms`.
 
 use std::time::Duration;
 
@@ -24,7 +24,8 @@ fn trim_stays_undoable_and_nodes_warn_if_only_the_leader_shortens_its_grace_peri
     for unit in [&leader, &second, &third] {
         unit.logs("another node has a different trim.grace_ms");
     }
-    // The leader checks ten times per second whether a trim is final.
+    // Wait long enough for a wrongly shortened grace period to take effect. The leader checks for expired grace periods
+    // ten times per second.
     std::thread::sleep(Duration::from_secs(1));
     assert_eq!(first_version(leader, "UNDO"), Reply::Number(0));
 

@@ -25,7 +25,8 @@ fn group_leases_survive_graceful_shutdown_and_parked_streams_survive_a_crash() {
     call(&second, "EGROUP CREATE slow FROM 0 LEASE 3600000");
     call(&third, "EGROUP CREATE quick FROM 0 LEASE 3000");
 
-    // The first node leads the buckets. If its successor waited for the one-hour lease, the test would time out.
+    // Stop the first node, which leads the buckets, while a batch is leased. It must hand the lease over: if the next
+    // leader waited for the one-hour lease to expire, the test would time out.
     let batch = read(&third, "slow w COUNT 1 BLOCK 500");
     first.signal("TERM");
     first.logs("goodbye");

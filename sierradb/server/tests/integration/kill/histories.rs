@@ -14,11 +14,11 @@ const SIZES: [(&str, &str); 3] = [
     ("SIERRA_PARTITION_COUNT", "2"),
 ];
 
-/// Partition keys of partitions 0 and 1, and so of buckets 0 and 1.
+/// Two partition keys: the first maps to partition 0 in bucket 0, and the second to partition 1 in bucket 1.
 const KEYS: [&str; 2] =
     ["00000000-0000-7000-8000-000000000000", "00000000-0000-7000-8000-400000000000"];
 
-/// A running server, with the requests that these tests send to it.
+/// A running server process, with helper methods for sending requests to it.
 struct Node(Process);
 
 impl Node {
@@ -39,7 +39,7 @@ impl Node {
         Connection::open(self.0.addr).unwrap().call(&words).unwrap()
     }
 
-    /// Appends an event to the stream of a bucket, and returns its id.
+    /// Appends an event to the test's stream in `bucket`, and returns the event id.
     fn append(&self, bucket: usize, payload: &str) -> String {
         let words =
             ["EAPPEND", KEYS[bucket], "Noted", "PARTITION_KEY", KEYS[bucket], "PAYLOAD", payload];

@@ -82,18 +82,19 @@ fn rolling_restart_sets_the_cluster_secret_and_status_reports_differing_login_po
 
 #[test]
 fn a_node_can_be_drained_as_soon_as_its_replacement_accepts_clients() {
-    // Without shared users to wait for, a new node accepts clients sooner.
+    // Use a cluster without shared users. New nodes then accept clients sooner, which makes the race below more likely.
     let mut units = Vec::from(upgraded(&[("SIERRA_BUCKET_COUNT", "1")]));
-    // A new node serves clients up to 200 ms before it is marked active. Each round starts with three active nodes, and is
-    // another chance to hit that window.
+    // A new node serves clients up to 200 ms before it is marked active. Replace a node five times, to get several
+    // chances of draining within that window. Each iteration starts with three active nodes.
     for old in 1..=5 {
         let mut new = Unit::joining(&units[0], &[]);
         new.start();
         let mut operator = Client::connect(units[0].client);
-        // The port is bound before the join, so this returns as soon as the node serves its first client.
+        // The new node binds its client port before it joins, so this connection waits in the backlog and succeeds the
+        // moment that the node starts serving.
         until(|| Connection::open(new.client).is_ok());
-        // `sierradb cluster drain` often starts only after the new node is active, so send the same request directly
-        // first.
+        // Send `ECLUSTER DRAIN` directly first. The command-line tool starts too slowly, so the new node would often be
+        // active already.
         operator.ok(&format!("ECLUSTER DRAIN {old}"));
         units[0].orders(&[], &format!("drain {old}"));
         assert_eq!(units[0].nodes(&[])[old].text("state"), "draining");

@@ -29,7 +29,7 @@ fn expect_unready(at: SocketAddr, cause: &str) {
 }
 
 #[test]
-fn learner_node_reports_ready_only_while_the_sole_voter_is_reachable() {
+fn non_voting_node_reports_ready_only_while_the_sole_voter_is_reachable() {
     let site = Site::new();
     let (first, http) = (site.begin(0, &[FIRST]).ready(), site.addrs[5].to_string());
     let settings =
@@ -59,7 +59,7 @@ fn learner_node_reports_ready_only_while_the_sole_voter_is_reachable() {
 /// Uses a cluster whose membership has never changed. That is a special case, because such nodes exchange no status
 /// reports.
 #[test]
-fn can_stop_reports_which_nodes_are_safe_to_stop_in_a_password_protected_static_cluster() {
+fn can_stop_command_reports_which_nodes_of_a_static_cluster_are_safe_to_stop() {
     let site = Site::new();
     let seeds = site.addrs.map(multiaddr)[..4].join(",");
     let begin = |node: usize| {

@@ -68,7 +68,8 @@ fn only_the_first_ordered_read_after_an_upgrade_requires_all_nodes_to_be_up() {
     first.kill();
     append_chain(&second, 30..40);
     assert_replays(&second, 40);
-    // A restarted node learns from the log that all nodes have enabled ordered reads, including the node that is down.
+    // Ordered reads must work after a restart while a peer is down, because the log records that all nodes have enabled
+    // the feature.
     third.kill().start().logs(READY);
     assert_replays(&third, 40);
 

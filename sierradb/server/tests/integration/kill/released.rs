@@ -202,7 +202,8 @@ fn backup_from_release_0_5_0_can_be_verified_restored_and_extended() {
     run(dir, "restore backup second").exits(0);
     has_all(SECOND_RELEASE, start_node(&dir.join("second"), &GROWN_SETTINGS).ready().addr);
 
-    // Release 0.5.0 recorded no file lengths, but a truncated file must still be detected.
+    // Truncate a segment in the backup. The next backup must detect that, although release 0.5.0 recorded no file
+    // lengths.
     let old = dir.join("backup/buckets/00001/0000000003.seg");
     std::fs::File::options().write(true).open(old).unwrap().set_len(70_000).unwrap();
     unpack(SECOND_RELEASE, "single.tar.zst", dir);
@@ -238,7 +239,8 @@ fn cluster_from_release_0_6_0_restarts_on_new_ports_and_serves_all_events() {
 fn grown_cluster_serves_all_events(release: &str) {
     let site = Site::new();
     unpack(release, "cluster.tar.zst", &site.root);
-    // The fixtures store their old peer ports, which other processes on this machine may be using.
+    // Redirect the peer ports stored in the fixture to unused listeners, because other processes on this machine may be
+    // using the original ports.
     let unused = [(); 3].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
     (0..3).for_each(|node| replace_old_ports(&site.dir(node), &unused));
     let seeds = site.addrs.map(multiaddr)[..3].join(",");

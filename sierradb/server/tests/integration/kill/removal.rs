@@ -8,7 +8,8 @@ use crate::kill::raw::Reply;
 use crate::kill::rot::overwrite;
 use crate::process::{READY, eventually, until};
 
-/// Whether any file in `path` contains `text`. A running server may delete files meanwhile.
+/// Returns whether any file under `path` contains `text`. Ignores I/O errors, because a running server may delete files
+/// during the search.
 pub(super) fn holds(path: &Path, text: &str) -> bool {
     match std::fs::read_dir(path) {
         Ok(entries) => entries.flatten().any(|entry| holds(&entry.path(), text)),

@@ -54,7 +54,7 @@ impl Client {
         }
     }
 
-    /// Returns whether the write is stored. If not, a condition has failed.
+    /// Sends an `EWRITE`. Returns true if it was stored, and false if one of its conditions failed.
     fn write(&mut self, arguments: &str) -> bool {
         match self.call(&format!("EWRITE {arguments}")) {
             Reply::Map(_) => true,

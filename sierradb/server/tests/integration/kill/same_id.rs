@@ -1,4 +1,4 @@
-//! Tests `EGET` by a restricted user in a cluster whose nodes each hold only some buckets.
+//! Tests `EGET` for a user who may read only one stream, in a cluster whose nodes each store only some buckets.
 
 use crate::kill::cluster::Cluster;
 use crate::kill::raw::{Connection, Reply};

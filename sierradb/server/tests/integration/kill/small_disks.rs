@@ -35,7 +35,8 @@ fn free_bytes(unit: &Unit) -> u64 {
     unit.disk.as_ref().unwrap().free_bytes()
 }
 
-/// The length of the files in `path`. A running server may delete files meanwhile.
+/// Returns the total size of the files under `path`. Ignores I/O errors, because a running server may delete files
+/// meanwhile.
 fn size_of(path: &Path) -> u64 {
     match std::fs::read_dir(path) {
         Ok(entries) => entries.flatten().map(|entry| size_of(&entry.path())).sum(),
@@ -139,7 +140,8 @@ fn cluster_with_full_disks_accepts_appends_again_after_a_retention_rule_is_set()
     let small = Some(6 << 20);
     for disks in [[small; 3], [None, small, small]] {
         let Some(units) = cluster(disks) else { return };
-        // A change of leader can interrupt the appends before all disks are full.
+        // Retry until the disk-full error appears, because a leader change can fail the appends before all disks are
+        // full.
         eventually("the refusal", || {
             append(&units[0], 100_000, 4_000).err().filter(|it| it.starts_with("MISCONF"))
         });
@@ -165,7 +167,8 @@ fn replica_with_a_full_disk_is_reported_stuck_and_catches_up_after_events_expire
     run_at(third.client, "ping").exits(3).says("stuck");
     run_at(first.client, "ping").exits(0);
 
-    // In the log, the trim notes come after more events than the stuck replica has room for.
+    // The stuck replica must catch up even though it has no room for all the events that precede the new trim records
+    // in the log.
     call(&first, "ERETAIN SET sensor- AGE 1");
     eventually("all replicas", || are_caught_up(&first));
     until(|| first.tool(&[], "status").code == 0);

@@ -1,4 +1,4 @@
-//! Shared users with real processes: clusters, restarts, edited files and restores.
+//! Tests cluster-wide (shared) users on real server processes, across restarts, edits of the users file and restores.
 
 use crate::kill::fleet::{Unit, grown, upgraded};
 use crate::kill::raw::Reply;
@@ -83,7 +83,7 @@ fn user_changes_reach_all_nodes_new_nodes_and_restored_backups() {
 }
 
 #[test]
-fn an_upgraded_cluster_keeps_the_users_of_each_node_until_acl_share() {
+fn upgraded_cluster_keeps_separate_users_per_node_until_acl_share_is_run() {
     let [first, second, mut third] = upgraded(&[]);
     ok(&first, &[], "ACL SETUSER ann on >a ~* +@all");
     ok(&second, &[], "ACL SETUSER bob on >b ~* +@all");
@@ -99,12 +99,13 @@ fn an_upgraded_cluster_keeps_the_users_of_each_node_until_acl_share() {
     ok(&first, &[], "ACL SHARE");
     agree([&first, &second, &third], &["ann", "a"], "ann default");
     assert!(file(&second, "users.acl.local").contains("user bob on"));
-    // The shared users do not define `default`. This node must still require a login.
+    // This node has disabled the `default` user locally. It must still require a login, although the shared users do
+    // not define `default`.
     assert!(error(&second, &[], "ESVER s").starts_with("NOAUTH"));
 }
 
 #[test]
-fn concurrent_changes_of_one_user_are_all_kept() {
+fn concurrent_acl_changes_to_one_user_through_different_nodes_all_take_effect() {
     let units = grown(&[]);
     std::thread::scope(|scope| {
         for (at, unit) in units.iter().enumerate() {
@@ -120,7 +121,7 @@ fn concurrent_changes_of_one_user_are_all_kept() {
 }
 
 #[test]
-fn acl_load_shares_file_edits_without_undoing_other_changes() {
+fn acl_load_replicates_users_file_edits_without_reverting_changes_from_other_nodes() {
     let [first, second, mut third] = grown(&[]);
     ok(&first, &[], "ACL SETUSER ann on");
     agree([&second, &third], &[], "ann default");
@@ -228,7 +229,8 @@ fn new_node_does_not_resurrect_a_deleted_user_after_recovery_loses_the_deletion(
     agree([&third], &[], "default eve");
     third.kill();
     until(|| matches!(first.ask(&[], "ACL DELUSER eve"), Some(Reply::Number(_))));
-    // A node without a replica of bucket 0 can have a users file that is newer than every surviving log.
+    // Keep an up-to-date users file for the recovered node, whose log lacks the deletion. This simulates a node without
+    // a replica of bucket 0, whose file can be newer than every surviving log.
     let copy = file(first.kill(), "users.acl");
     second.kill();
     run(third.dir().parent().unwrap(), "recover --new-quorum data").exits(0);

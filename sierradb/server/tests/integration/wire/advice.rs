@@ -13,7 +13,7 @@ fn assert_refused(client: &mut Client, request: &str, words: &str) {
 }
 
 #[test]
-fn write_across_partition_keys_fails_and_explains_that_a_stream_key_is_fixed() {
+fn write_across_partition_keys_fails_and_explains_that_streams_cannot_change_keys() {
     let server = TestServer::start();
     let client = &mut server.resp3();
     client.store("EAPPEND acct-a Opened");
@@ -144,7 +144,7 @@ fn retried_append_is_deduplicated_by_event_id_despite_a_newer_expected_version()
 }
 
 #[test]
-fn group_batches_and_ordered_pages_can_split_a_transaction() {
+fn egroup_read_and_ordered_eall_can_split_a_transaction_across_replies() {
     let server = TestServer::start();
     let client = &mut server.resp3();
     client.store("EWRITE * KEY k EVENT a Debited EVENT b Credited");

@@ -24,7 +24,7 @@ fn commands_with(flag: Flag) -> BTreeSet<String> {
 }
 
 #[test]
-fn alerts_and_the_dashboard_select_all_commands_that_append_or_read() {
+fn alert_and_dashboard_queries_cover_all_append_and_read_commands() {
     // `EXEC` counts as an append command. `EREAD` is excluded from read latency, because it can block on purpose.
     let (mut appends, reads) = (commands_with(Flag::Write), commands_with(Flag::ReadOnly));
     appends.insert("exec".to_owned());

@@ -16,7 +16,7 @@ fn done(dir: &Path, line: &str) -> String {
 }
 
 #[test]
-fn a_restored_server_has_the_snapshots_events_and_rejects_later_cursors() {
+fn restored_server_has_the_backed_up_events_and_rejects_cursors_newer_than_the_backup() {
     let dir = &TestDir::new();
     let server = Process::start(dir, &[]);
     let (mut client, backup) = (server.resp3(), format!("backup mirror --server {}", server.addr));
@@ -30,7 +30,7 @@ fn a_restored_server_has_the_snapshots_events_and_rejects_later_cursors() {
     client.call("EAPPEND order-1 Mistaken");
     let behind = client.call(&format!("EALL {before}")).string("cursor");
     client.ok("ACL SETUSER saver on >pw %R~* +ebackup");
-    // The event count includes two internal notes, which enable shared users and store them.
+    // The event count includes two internal log records: one enables shared users, and the other stores the users.
     assert!(
         done(dir, &format!("{backup} --user saver --password pw"))
             .contains(": 4 events; 3 are new")
@@ -72,7 +72,7 @@ fn a_restored_server_has_the_snapshots_events_and_rejects_later_cursors() {
 }
 
 #[test]
-fn corrupt_backup_is_reported_restorable_with_accept_hole_and_fixed_by_the_next_backup() {
+fn corrupt_backup_fails_its_check_restores_partially_and_is_repaired_by_the_next_backup() {
     let dir = &TestDir::new();
     let server = Process::start(dir, &ONE_SMALL_LOG);
     let (mut client, backup) = (server.resp3(), format!("backup mirror --server {}", server.addr));
@@ -154,7 +154,7 @@ fn corrupt(dir: &Path, text: &[u8]) {
 }
 
 #[test]
-fn backup_restore_and_repair_report_corrupt_trimmed_events_and_trim_records() {
+fn backup_and_repair_tools_report_corruption_in_trimmed_events_and_in_trim_records() {
     let dir = &TestDir::new();
     let mut server = start_trimming(dir);
     let (mut client, backup) = (server.resp3(), format!("backup mirror --server {}", server.addr));

@@ -129,7 +129,8 @@ fn a_bundle_of_a_running_server_has_diagnostics_but_no_secrets() {
     let (first, second) = (&ops[2], &ops[3]);
     assert_eq!(first["events"][0]["payload_xxh3"], second["events"][0]["payload_xxh3"]);
     assert_eq!((&first["versions"][0], &second["versions"][0]), (&0.into(), &1.into()));
-    // The payload hash in the request log matches the filler that replaces the payload in the segment.
+    // The bundle replaces each payload in the segments with filler bytes. The payload hash in its request log must be
+    // the hash of that filler.
     let filler =
         members.iter().filter(|(name, _)| name.ends_with(".seg")).find_map(|(_, content)| {
             let hashes = |window: &[u8]| format!("{:016x}", xxh3_64(window));

@@ -9,7 +9,7 @@ const CA: &str = "basicConstraints=critical,CA:TRUE";
 const LEAF: &str = "basicConstraints=CA:FALSE|subjectAltName=IP:127.0.0.1,DNS:localhost";
 /// The extension list that requests an X.509 version 1 certificate, which has no extensions.
 const VERSION_1: &str = "";
-/// A special extension list that requests a self-signed CA certificate that expired in 2001.
+/// A sentinel to pass in place of an extension list. It produces a self-signed CA certificate that expired in 2001.
 const EXPIRED: &str = "expired";
 
 /// Whether a certificate chain is accepted, as `[presented by a server, presented by a client]`.
@@ -106,7 +106,7 @@ impl Chain {
         outcome
     }
 
-    /// Presents the chain to a server, and returns that server if it accepts the chain.
+    /// Presents the chain to a new server as a client certificate, and returns that server if it accepts the chain.
     fn present_as_client(&self) -> Option<Process> {
         openssl(&self.dir, &["NEW -x509 -subj /CN=localhost -keyout own.key -out own.crt"]);
         let server = self.start(
@@ -218,7 +218,7 @@ fn directly_trusted_certificate_is_accepted_only_for_its_declared_key_usages() {
 }
 
 #[test]
-fn expired_ca_and_any_extended_key_usage_are_accepted_unlike_in_openssl() {
+fn tls_accepts_an_expired_ca_and_the_any_purpose_key_usage_although_openssl_does_not() {
     let [expired, any] = [&[EXPIRED, LEAF][..], &["$LEAF|extendedKeyUsage=anyExtendedKeyUsage"]]
         .map(|it| Chain::new(it, 0));
     for chain in [&expired, &any] {

@@ -135,7 +135,7 @@ fn malformed_ewrite_stores_nothing_and_its_error_names_the_bad_argument() {
 }
 
 #[test]
-fn multi_refuses_ewrite() {
+fn ewrite_is_refused_inside_a_multi_transaction() {
     let (_server, mut client) = connected();
     client.ok("MULTI");
     client.call("EAPPEND s A");
@@ -145,7 +145,7 @@ fn multi_refuses_ewrite() {
 }
 
 #[test]
-fn write_id_satisfies_require_event_id_and_a_condition_satisfies_strict_versioning() {
+fn strict_append_settings_accept_an_ewrite_with_a_write_id_and_a_condition() {
     let (_server, mut client) =
         connected_with("[append]\nrequire_event_id = true\nstrict_versioning = true");
     assert_refused(&mut client, "* CHECK TAG t EVENT s E", "INVALIDARG ");

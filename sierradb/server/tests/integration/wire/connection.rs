@@ -92,7 +92,7 @@ fn clients_are_listed_named_and_killed() {
 }
 
 #[test]
-fn client_reply_suppresses_replies() {
+fn client_reply_off_and_skip_modes_suppress_replies() {
     let server = TestServer::start();
     let mut client = server.connect();
     client.send("CLIENT REPLY SKIP");
@@ -112,7 +112,7 @@ fn client_reply_suppresses_replies() {
 }
 
 #[test]
-fn hello_returns_the_database_id_and_disconnects_on_a_mismatch() {
+fn hello_returns_the_database_id_and_disconnects_a_client_that_expects_another_id() {
     let server = TestServer::with("auth.password = 'hush'");
     let mut client = server.connect();
     let id = client.call("HELLO 3 AUTH default hush").string("database_id");

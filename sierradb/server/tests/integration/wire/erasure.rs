@@ -10,7 +10,7 @@ use uuid::Uuid;
 use crate::resp::{Client, Fields, integer, items, text};
 use crate::wire::harness::connected;
 
-/// Two keys of different partitions.
+/// Two partition keys that map to different partitions.
 const KEYS: [&str; 2] =
     ["550e8400-e29b-41d4-a710-046655440000", "550e8400-e29b-41d4-a716-446655440000"];
 const ID: &str = "650e8400-e29b-41d4-a716-446655440001";
@@ -161,7 +161,7 @@ fn eerase_treats_an_event_in_a_forbidden_stream_as_not_found() {
 }
 
 #[test]
-fn erasure_notice_is_appended_exactly_once_even_if_a_client_took_its_id_or_stream() {
+fn erasure_notice_event_is_appended_once_even_if_its_id_or_stream_is_already_in_use() {
     let (key, payload) =
         (default_partition_key(b"order-1"), format!(r#"{{"event_ids":["{ID}"]}}"#));
     let (id, stream) =

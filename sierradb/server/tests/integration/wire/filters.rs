@@ -133,7 +133,7 @@ fn server_filters_match_client_side_filtering_across_sealed_segments_and_a_resta
 }
 
 #[test]
-fn eread_key_returns_streams_with_that_default_or_explicit_partition_key() {
+fn eread_by_partition_key_returns_events_with_a_matching_default_or_explicit_key() {
     let (server, mut client) = connected_with("[partition]\ncount = 1\n[bucket]\ncount = 1");
     for line in ["EAPPEND 7 A", "EAPPEND 8 B", "EWRITE * KEY 7 EVENT order C", "EAPPEND 8 D"] {
         client.store(line);
@@ -211,7 +211,7 @@ fn a_malformed_filter_is_refused_with_the_name_of_the_argument() {
 }
 
 #[test]
-fn a_filter_needs_permission_for_every_stream_that_it_can_match() {
+fn filtered_read_requires_read_access_to_every_stream_that_the_filter_can_match() {
     let (_server, mut client) = connected();
     client.call("EWRITE * KEY k EVENT order-1 A TAG t EVENT salary-1 A TAG t");
     client.ok("ACL SETUSER board on nopass %R~order-* +@all");

@@ -75,7 +75,7 @@ fn eunsub_does_not_stall_other_subscriptions_on_the_connection() {
 }
 
 #[test]
-fn esub_parses_from_and_window_after_the_stream_id() {
+fn esub_applies_the_from_and_window_options_that_follow_the_stream_id() {
     let (server, mut writer) = connected();
     append(&mut writer, "s", 10);
     let mut client = server.resp3();
@@ -104,7 +104,7 @@ fn a_subscription_delivers_stored_events_and_then_new_ones() {
 }
 
 #[test]
-fn from_latest_delivers_only_new_events_after_a_restart() {
+fn subscription_without_a_start_position_delivers_only_new_events_after_a_restart() {
     let mut server = TestServer::start();
     append(&mut server.resp3(), "s", 5);
     server.restart();
@@ -171,7 +171,7 @@ fn esub_with_the_push_event_option_omits_the_subscribe_confirmation() {
 }
 
 #[test]
-fn node_redis_and_ioredis_get_event_frames_by_default() {
+fn push_type_defaults_to_event_for_the_node_redis_and_ioredis_client_libraries() {
     let server = TestServer::start();
     append(&mut server.resp3(), "s", 1);
     let naming = [
@@ -307,8 +307,8 @@ fn corruption_ends_a_subscription_with_an_error_frame() {
         "NOTFOUND subscription not found: it has ended or belongs to another connection"
     );
 
-    // Channels have no error frame. The server closes the connection after a delay, so that reconnecting clients do not
-    // spin.
+    // Pub/sub has no error frame, so the server sends the error as a message and then closes the connection. It delays
+    // the close, so that clients do not reconnect in a tight loop.
     let mut listener = server.resp3();
     listener.call("SUBSCRIBE es:stream:s?from=0");
     let messages: Vec<_> = (0..=expected).map(|_| text(&items(&listener.reply())[2])).collect();

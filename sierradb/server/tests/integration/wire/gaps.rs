@@ -1,4 +1,4 @@
-//! Every kind of read, over erased and trimmed events.
+//! Tests how each read command handles erased and trimmed events.
 
 use sierradb_protocol::Value;
 use sierradb_protocol::reply::{
@@ -162,7 +162,8 @@ fn check_pulls(client: &mut Client, count: u64) {
     }
 }
 
-/// Checks subscriptions. This must run last, because the earlier reads ensure that the node has applied the removals.
+/// Checks that subscriptions report trimmed and erased events. Call this after the read checks, which ensure that the
+/// node has applied the trims and erasures.
 fn check_subscriptions(client: &mut Client) {
     client.call(&format!("ESUB x PARTITION_KEY {KEY} FROM 2 PUSH event"));
     assert_eq!(TrimmedFrame::read(&client.reply()).unwrap().unwrap().counts, [("x".into(), 4)]);
@@ -212,7 +213,8 @@ fn readers_reach_the_end_of_a_partition_whose_last_events_are_trimmed() {
 #[test]
 fn eseek_finds_a_trimmed_event_again_after_etrim_undo() {
     let (_server, mut client) = connected();
-    // Write more than 4,096 events, because the server caches the maximum timestamp of each block of that size.
+    // Write more than 4,096 events to exercise the timestamp cache, which stores the maximum timestamp for every 4,096
+    // events.
     client
         .call(&format!("EWRITE * EVENT s E TIMESTAMP 9{}", " EVENT s E TIMESTAMP 1".repeat(4_200)));
     assert_eq!(client.call("ETRIM s BEFORE 1"), Value::Integer(1));

@@ -53,7 +53,7 @@ fn parked(client: &mut Client) -> Vec<(String, u64, String)> {
 }
 
 #[test]
-fn a_partition_has_one_batch_in_flight_which_its_worker_can_reread() {
+fn consumer_group_leases_one_batch_per_partition_and_lets_the_lease_holder_reread_it() {
     let (_server, mut client) = start("PREFIX a PREFIX b", "abcab");
     let first = read(&mut client, "w1 COUNT 3").unwrap();
     assert_eq!((sequences(&first), first.tries), (vec![0, 1, 3], 1));
@@ -163,7 +163,7 @@ fn in_flight_batch_keeps_its_lease_across_a_clean_restart() {
 }
 
 #[test]
-fn a_partition_parks_at_most_a_thousand_streams() {
+fn egroup_park_is_refused_once_a_partition_has_a_thousand_parked_streams() {
     let (_server, mut client) = start("", "");
     (0..=1_000).for_each(|stream| client.send(&format!("EAPPEND s{stream} E")));
     (0..=1_000).for_each(|_| drop(client.reply()));
@@ -193,7 +193,7 @@ fn group_creation_is_idempotent_and_validates_its_arguments() {
 }
 
 #[test]
-fn group_worker_requires_read_and_write_commands_and_access_to_the_filtered_streams() {
+fn egroup_read_requires_the_read_and_write_acl_categories_and_access_to_the_streams() {
     let (server, mut admin) = start("PREFIX a", "a");
     admin.ok("EGROUP CREATE all FROM 0");
     let mut login = |name: &str, rules: &str| {

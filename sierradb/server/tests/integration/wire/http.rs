@@ -101,8 +101,8 @@ fn consumer_lag_counts_unacknowledged_events_or_unsent_events_if_acks_are_unused
     }
     assert_eq!([values(&server, &events), values(&server, &seconds)], [[0.0], [0.0]]);
 
-    // This client never acknowledges, so its lag is measured at the socket. An unlimited socket buffer would absorb all
-    // 1.5 MB and hide that lag.
+    // This client never sends `EACK`, so its lag counts the events not yet written to the socket. The server must limit
+    // the socket buffer, which could otherwise absorb all 1.5 MB and hide the lag.
     let mut reader = server.resp3();
     let id = text(&reader.call("ESUB many FROM 0 PUSH event"));
     let of_reader = |name: &str| format!("sierradb_{name}_lag_events{{subscription=\"{id}\"");
@@ -142,8 +142,8 @@ fn idle_connections_do_not_delay_a_health_check() {
             server.io.sleep(Duration::from_millis(1)).await; // keeps the listen backlog from overflowing
         }
         sockets[256].raw("GET /livez HTTP/1.1\r\nHost: x\r\n\r\n").await;
-        // The idle connections fill the 64 HTTP slots and would time out only after 5 s, so a faster reply shows that
-        // one was evicted.
+        // The idle connections exceed the limit of 64 HTTP connections and time out only after 5 s. A faster reply
+        // shows that the server closed an idle connection to make room.
         assert!(server.within(2_000, sockets.remove(256).rest()).await.starts_with("HTTP/1.1 200"));
         assert_eq!(server.within(1, sockets.remove(0).rest()).await, "", "the oldest is closed");
         assert!(server.host.world_time() < Duration::from_secs(5));
@@ -179,7 +179,7 @@ fn alert_rules_and_the_dashboard_refer_only_to_existing_metrics() {
 }
 
 #[test]
-fn systemd_gets_a_readiness_notice_and_exit_code_78_for_bad_settings() {
+fn server_under_systemd_signals_readiness_and_exits_with_code_78_on_bad_settings() {
     let dir = &TestDir::new();
     let path = dir.join("notify");
     let (socket, mut told) = (UnixDatagram::bind(&path).unwrap(), [0; 64]);

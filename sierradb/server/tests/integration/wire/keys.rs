@@ -1,4 +1,5 @@
-//! The key rule `braces`, and `append.strict_keys`.
+//! Tests `partition.key_rule = 'braces'`, which derives the partition key from the `{…}` part of a stream id, and
+//! `append.strict_keys`.
 
 use sierradb_protocol::Value;
 use sierradb_protocol::id::default_partition_key;

@@ -9,7 +9,7 @@ use crate::wire::harness::{LARGE_SEGMENTS, TestServer, connected};
 
 const KEY: &str = "550e8400-e29b-41d4-a716-446655440000";
 
-/// An event count above the size up to which the server validates an append inline.
+/// An event count large enough that the server validates the append on another thread.
 const EVENTS: usize = 3_000;
 
 /// Encodes an `EMAPPEND` of `EVENTS` events. Every second one goes to the stream `shared`, and the first has the id

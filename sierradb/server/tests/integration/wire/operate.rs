@@ -1,4 +1,4 @@
-//! SLOWLOG, LATENCY, MEMORY, CONFIG SET, and the figures of INFO and DBSIZE.
+//! Tests `SLOWLOG`, `LATENCY`, `MEMORY`, `CONFIG SET`, and the statistics that `INFO` and `DBSIZE` report.
 
 use sierradb_protocol::Value;
 
@@ -68,7 +68,7 @@ fn config_set_is_atomic() {
 }
 
 #[test]
-fn scrub_now_reads_all_segments() {
+fn manually_triggered_scrub_reads_all_segments() {
     let (_server, mut client) = connected_with("[scrub]\ninterval_hours = 0");
     client.call("EAPPEND order-1 Placed");
     let figure = |scrub: &Value, name| scrub.int(name);
@@ -82,7 +82,7 @@ fn scrub_now_reads_all_segments() {
 }
 
 #[test]
-fn dbsize_counts_each_stream_once_across_seals_merges_restarts_and_index_corruption() {
+fn dbsize_counts_each_stream_once_after_index_merges_restarts_and_index_corruption() {
     let segments = "[segment]\nsize_bytes = 131072\npreallocate = 'reserve'";
     let (mut server, mut client) = connected_with(&format!("[bucket]\ncount = 1\n{segments}"));
     let payload = "x".repeat(12_000);

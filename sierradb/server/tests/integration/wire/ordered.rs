@@ -91,7 +91,7 @@ fn an_ordered_read_sees_the_appends_before_it_in_a_pipeline() {
 }
 
 #[test]
-fn ordered_pages_keep_append_order_and_exceed_the_byte_limit_only_for_a_single_event() {
+fn ordered_eall_reply_exceeds_the_byte_limit_only_if_it_contains_a_single_event() {
     for (max_bytes, large) in [(1_000, 3_000), (2_000_000, 700_000)] {
         let (_server, mut client) =
             connected_with(&format!("[network]\nreply_max_bytes = {max_bytes}"));
@@ -109,7 +109,7 @@ fn ordered_pages_keep_append_order_and_exceed_the_byte_limit_only_for_a_single_e
 }
 
 #[test]
-fn ordered_and_plain_reads_continue_from_each_others_cursors() {
+fn ordered_and_unordered_eall_can_resume_from_each_others_cursors() {
     let server = TestServer::start();
     let (mut client, mut cursor) = (server.resp3(), "0".to_owned());
     append_chain(&mut client, 0..60, |_| 10);
@@ -127,7 +127,7 @@ fn ordered_and_plain_reads_continue_from_each_others_cursors() {
 }
 
 #[test]
-fn an_ordered_read_stops_at_corruption() {
+fn ordered_eall_returns_events_up_to_a_corrupt_frame_and_then_fails() {
     let (mut server, mut client) = connected_with(TINY_SEGMENTS);
     let payload = "x".repeat(20_000);
     for number in (0..80).step_by(2) {

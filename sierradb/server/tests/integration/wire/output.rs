@@ -17,7 +17,7 @@ fn append(client: &mut Client, stream: &str, payload: &[u8]) {
 }
 
 #[test]
-fn stalled_subscribers_share_one_output_budget_and_block_no_others() {
+fn stalled_subscribers_respect_the_output_memory_limit_and_do_not_block_other_clients() {
     const EVENTS: i64 = 600;
     let (server, mut writer) = connected_with(BUDGET);
     (0..EVENTS).for_each(|_| append(&mut writer, "s", &[b'x'; 50_000]));

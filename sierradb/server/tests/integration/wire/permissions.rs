@@ -101,7 +101,8 @@ fn revoking_a_permission_closes_only_subscribed_blocked_or_mid_transaction_conne
     ]
     .map(after);
     open[2].send("EREAD STREAMS order-2 BLOCK 0");
-    // One read ends while the next one still waits.
+    // Pipeline two blocking reads. The first times out, but the connection must still count as blocked because of the
+    // second.
     open[3].raw(b"EREAD STREAMS order-2 BLOCK 1\r\nEREAD STREAMS order-2 BLOCK 0\r\n");
     open[3].reply();
     while !text(&owner.call("INFO clients")).contains("blocked_clients:2") {}

@@ -18,7 +18,7 @@ fn ahead(reply: &Value) -> Option<Value> {
 }
 
 #[test]
-fn a_read_beyond_the_end_reports_the_next_position() {
+fn read_starting_beyond_the_end_reports_where_the_stream_or_partition_ends() {
     let (server, mut client) = connected();
     client.store_many(3, "EAPPEND s E");
     let partition = client.call("ESINFO s").int("partition_id");
@@ -55,7 +55,7 @@ fn a_read_beyond_the_end_reports_the_next_position() {
 }
 
 #[test]
-fn a_subscription_beyond_the_end_gets_an_ahead_frame_and_continues() {
+fn subscription_starting_beyond_the_stream_end_is_warned_and_receives_later_events() {
     let (server, mut writer) = connected();
     writer.store_many(2, "EAPPEND s E");
     let mut client = server.resp3();
@@ -154,7 +154,8 @@ fn a_seek_finds_the_first_match_among_unordered_timestamps() {
     let mut times = vec![0, 1000, 2000, 3000, 500, 900];
     append_at(&mut client, &times);
     seeks_the_first(&mut client, &times, &[0, 1, 900, 1500, 3000, 3001]);
-    // Each round appends more than one block of the timestamp cache, in scrambled order.
+    // Each iteration appends 5,000 events with shuffled timestamps, which is more than one entry of the timestamp cache
+    // covers.
     for round in 0..3 {
         let more: Vec<u64> = (0..5_000).map(|at| at * 7_919 % 10_007 * (1 + round)).collect();
         append_at(&mut client, &more);

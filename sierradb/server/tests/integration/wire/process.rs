@@ -256,7 +256,7 @@ fn a_killed_server_has_every_event_it_acknowledged() {
     }
 }
 
-/// Names of the threads of a process.
+/// Returns the names of the process's threads.
 #[cfg(target_os = "linux")]
 fn threads(process: &Process) -> Vec<String> {
     let tasks = std::fs::read_dir(format!("/proc/{}/task", process.child.id())).unwrap();

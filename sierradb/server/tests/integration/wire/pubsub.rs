@@ -28,7 +28,7 @@ fn words(frame: &Value) -> Vec<String> {
     items(frame).iter().map(word).collect()
 }
 
-/// Channel and payload of the next message.
+/// Reads the next pub/sub message, and returns its channel and JSON payload.
 fn message(client: &mut Client) -> (String, serde_json::Value) {
     let parts = words(&client.reply());
     assert_eq!((parts[0].as_str(), parts.len()), ("message", 3));

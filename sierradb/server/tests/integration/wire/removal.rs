@@ -10,7 +10,7 @@ use crate::wire::harness::{TestServer, connected_with};
 const ID: &str = "550e8400-e29b-41d4-a716-446655440000";
 const KEY: &str = "550e8400-e29b-41d4-a710-046655440000";
 const ONE_PARTITION: &str = "[bucket]\ncount = 1\n[partition]\ncount = 1\n";
-/// Limits the transaction size, so that a removal command needs several steps.
+/// A small transaction size limit, which forces an erasure or trim to be split into several log records.
 const SMALL_STEPS: &str = "[append]\nmax_transaction_bytes = 1024\n";
 /// A grace period of 100 ms, which also makes retention run ten times per second.
 const SHORT_GRACE: &str = "[trim]\ngrace_ms = 100\n";
@@ -19,7 +19,7 @@ fn start(settings: &[&str]) -> (TestServer, Client) {
     connected_with(&settings.concat())
 }
 
-/// Appends events of ten bytes to each of `streams` in turn, and returns their ids.
+/// Appends `rounds` events with ten-byte payloads to each of `streams`, interleaved, and returns their ids.
 fn append(client: &mut Client, streams: &[&str], rounds: usize) -> Vec<String> {
     let all = streams.repeat(rounds);
     all.iter()
@@ -119,7 +119,7 @@ fn removal_requires_the_command_permission_and_write_access_to_the_stream() {
 }
 
 #[test]
-fn erasure_includes_trimmed_events_and_its_notices_list_each_event_id_once() {
+fn eerase_also_erases_trimmed_events_and_announces_each_erased_event_id_once() {
     let (_server, mut client) =
         start(&[SMALL_STEPS, "strict_keys = true\n[partition]\nkey_rule = 'braces'"]);
     let ids = append(&mut client, &["user-{7}"], 100);

@@ -53,7 +53,8 @@ impl Running {
         self.client.counter("persistence", field).await
     }
 
-    /// Waits until a number of events is trimmed, and returns the time that it took.
+    /// Waits until at least `events` events are trimmed, and returns the elapsed time. If `appends` names a stream,
+    /// keeps appending to it meanwhile.
     async fn until_trimmed(&mut self, events: u64, appends: Option<&str>) -> Duration {
         let began = self.server.io.clock().now();
         while self.persistence("trimmed_events").await < events {
@@ -123,7 +124,7 @@ fn retention_speeds_up_when_its_backlog_grows_or_disk_space_is_low() {
 }
 
 #[test]
-fn a_new_grace_period_takes_effect_at_once() {
+fn shortening_the_trim_grace_period_at_runtime_takes_effect_immediately() {
     run(1, |host| async move {
         let mut running = Running::start(&host, "").await;
         running.trim_one_event().await;
@@ -154,10 +155,10 @@ fn trim_grace_period_expires_despite_repeated_server_crashes() {
 }
 
 #[test]
-fn a_shutdown_saves_the_progress_of_the_grace_period() {
+fn elapsed_time_of_the_trim_grace_period_is_preserved_across_clean_restarts() {
     run(1, |host| async move {
-        // The default grace period is a day, so in these short runs only shutdowns save the elapsed time. The first
-        // shutdown starts the period.
+        // With the default grace period of a day, the server runs too briefly to save the elapsed time periodically, so
+        // only shutdowns save it. The grace period starts at the first shutdown.
         for life in 0..3 {
             let mut running = Running::start(&host, "").await;
             if life == 0 {
