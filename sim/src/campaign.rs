@@ -47,7 +47,7 @@ impl std::fmt::Display for Lane {
 /// The configuration for running a range of seeds.
 #[derive(Debug, Clone)]
 pub struct Campaign {
-    /// The lane to run.
+    /// The kind of system to simulate.
     pub lane: Lane,
     /// First seed.
     pub first_seed: u64,
@@ -63,12 +63,12 @@ pub struct Campaign {
     pub mutants: BTreeSet<String>,
     /// Number of trace lines, including disk operations, to keep for a failing seed.
     pub trace_lines: usize,
-    /// Length of a simulation step in the lane `everything`; drawn from the seed if `None`.
+    /// Length of a time step in a `Lane::Everything` simulation; chosen at random for each seed if `None`.
     pub tick_ms: Option<u64>,
-    /// Servers that a run of the lane `everything` starts with; drawn from the seed if `None`.
+    /// Initial number of servers in a `Lane::Everything` simulation; chosen at random for each seed if `None`.
     pub nodes: Option<u8>,
-    /// The roles (simulated operators and specialised clients) to use in the lane `everything`; drawn from the seed if
-    /// `None`.
+    /// The roles (simulated operators and specialised clients) of a `Lane::Everything` simulation; chosen at random for
+    /// each seed if `None`.
     pub roles: Option<Vec<RoleKind>>,
 }
 
@@ -81,7 +81,7 @@ pub enum Repeats {
     Twice,
 }
 
-/// When a campaign ends.
+/// The condition on which the simulator stops running a range of seeds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Until {
     /// After the last seed.
@@ -106,40 +106,40 @@ pub struct Failure {
 pub struct Tally {
     /// Counters by name, such as `acks`.
     pub counts: BTreeMap<&'static str, u64>,
-    /// Hits of coverage marks.
+    /// How often each coverage mark (instrumented code location) was reached.
     pub marks: BTreeMap<Site, u64>,
     /// The commands, subcommands and options that were sent.
     pub sent: BTreeSet<Form>,
 }
 
-/// The results of a campaign.
+/// The combined results of running a range of seeds.
 #[derive(Debug, Clone, Default)]
 pub struct Summary {
     /// Number of seeds that ran.
     pub seeds: u64,
     /// Counters summed over the runs.
     pub counts: BTreeMap<&'static str, u64>,
-    /// Hit statistics for each coverage mark.
+    /// Hit statistics for each coverage mark (instrumented code location).
     pub marks: BTreeMap<Site, MarkHits>,
     /// The commands, subcommands and options that were sent.
     pub sent: BTreeSet<Form>,
-    /// Failures, by seed.
+    /// The failures, sorted by seed.
     pub failures: Vec<Failure>,
 }
 
-/// How often a coverage mark was hit.
+/// How often a coverage mark (instrumented code location) was reached.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]
 pub struct MarkHits {
     /// Total number of hits.
     pub hits: u64,
-    /// Seeds with at least one hit.
+    /// Number of seeds that reached the code location at least once.
     pub seeds: u64,
 }
 
 /// One seed's outcome and trace hash.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Outcome {
-    /// The run's statistics, or its violation.
+    /// The simulation's statistics, or the guarantee that it violated.
     pub result: Result<Tally, Violation>,
     /// xxh3-128 hash of the trace; 0 after a panic.
     pub trace_hash: u128,
@@ -165,7 +165,7 @@ impl Campaign {
         }
     }
 
-    /// Generates the simulation parameters for `seed` in the lane `everything`.
+    /// Generates the parameters of the whole-system simulation (`Lane::Everything`) for `seed`.
     pub fn spec(&self, seed: u64) -> RunSpec {
         let mut spec =
             RunSpec::draw_with(seed, &Choices { nodes: self.nodes, roles: self.roles.clone() });

@@ -13,7 +13,7 @@ use crate::workload::generate::PlacesSize;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Trouble {
-    /// Only crashes, kills, slow disks and unusual schedules.
+    /// No extra disk faults: only power losses, process kills, slow disks and unusual task schedules.
     Crashes,
     /// Index and checkpoint files are corrupted, truncated or removed while the host is down.
     Derived,
@@ -21,10 +21,11 @@ pub enum Trouble {
     Errors,
     /// The disk fills up.
     Full,
-    /// Bits in segments flip while the host is down. With a single copy, errors are allowed but wrong results are not.
+    /// Bits in segments flip while the host is down. A store without other replicas may then return errors, but never
+    /// wrong results.
     Rot,
-    /// A sector that is being written during a power loss may contain garbage, even where it held synced bytes. As with
-    /// bit rot, errors are allowed.
+    /// A sector that is being written during a power loss may contain garbage, even where it held synced bytes. The
+    /// store may then return errors, but never wrong results.
     Garbage,
     /// Some syncs report success without persisting data. Data loss is allowed, but fabricated data is not.
     Lying,
@@ -45,7 +46,7 @@ impl Trouble {
     }
 }
 
-/// The parameters of a run in the lane `disk`.
+/// The parameters of a simulation of one embedded store (`Lane::Disk`).
 #[derive(Debug, Clone)]
 pub struct DiskSpec {
     /// The seed that generated these parameters.
@@ -54,7 +55,7 @@ pub struct DiskSpec {
     pub trouble: Trouble,
     /// Number of boots. Each ends in a crash or a clean close.
     pub cycles: u32,
-    /// Partitions of the database.
+    /// Number of partitions.
     pub partitions: u16,
     /// Number of buckets, which is a divisor of `partitions`.
     pub buckets: u16,
@@ -68,13 +69,13 @@ pub struct DiskSpec {
     pub cache_capacity_bytes: u64,
     /// Size of a cache block.
     pub cache_block_bytes: usize,
-    /// Writer threads.
+    /// Number of writer threads.
     pub write_threads: usize,
     /// Number of concurrent clients.
     pub clients: u32,
     /// Maximum number of operations per client and boot.
     pub operations: u32,
-    /// Partition keys in use.
+    /// Number of partition keys that the workload uses.
     pub keys: u32,
     /// Maximum number of streams per key.
     pub streams: u32,
@@ -93,12 +94,12 @@ pub struct DiskSpec {
 const LOADS: [(u64, u64); 8] =
     [(16, 3), (40, 40), (200, 1), (200, 10), (600, 3), (1_500, 2), (4_200, 1), (4_200, 3)];
 
-/// The tuning knobs that, at their minimum, make index files merge two at a time. The default is 16, and few
-/// simulations reach that many segments.
+/// Names of the tuning knobs that are set to their minimum to merge index files two at a time. Few simulations write
+/// enough segments to trigger the default merge of 16 files.
 pub const EARLY_MERGES: &[&str] = &["index.run_inputs", "secondary.fan_in"];
 
-/// Returns the tuning knobs that lanes other than `everything` set to their minimum: [`EARLY_MERGES`] for three seeds
-/// out of four, and for odd seeds `replica.whole_piece`, which adds a step to replica repair.
+/// Returns the tuning knobs to set to their minimum in simulations other than `Lane::Everything`. Three seeds out of
+/// four get [`EARLY_MERGES`]. Odd seeds get `replica.whole_piece`, which adds a step to replica repair.
 pub fn least_knobs(seed: u64) -> &'static [&'static str] {
     match (Prng::new(seed ^ 0x6d65_7267_6573).chance(3, 4), seed % 2 == 1) {
         (true, true) => &["index.run_inputs", "secondary.fan_in", "replica.whole_piece"],
@@ -109,7 +110,7 @@ pub fn least_knobs(seed: u64) -> &'static [&'static str] {
 }
 
 impl DiskSpec {
-    /// Generates the run for `seed`, with the given deliberate bugs enabled.
+    /// Generates the simulation parameters for `seed`, with the deliberate bugs named in `mutants` enabled.
     pub fn new(seed: u64, mutants: &BTreeSet<String>) -> Self {
         let mut draw = Prng::new(seed ^ 0x6c61_6e65_0000_0001);
         let trouble = match draw.below(100) {
@@ -194,7 +195,7 @@ impl DiskSpec {
     }
 }
 
-/// Returns whether the run should fill one log with enough segments for several levels of merged index files.
+/// Returns whether the simulation should write so many segments to one bucket that merged index files are merged again.
 fn has_many_segments(seed: u64, trouble: Trouble) -> bool {
     let mut draw = Prng::new(seed ^ 0x0067_726f_776e);
     match trouble {

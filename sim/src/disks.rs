@@ -18,7 +18,7 @@ use crate::violation::{Checked, Violation};
 /// The data directory of every server.
 pub const DIR: &str = "/data";
 
-/// A source of durable bytes.
+/// A disk, or a combined view of several disks, from which checkers read the durable contents of files.
 pub trait Device {
     /// Copies a file's durable bytes at `offset` into `buf`, padding with zeros past the end. Returns the file's
     /// length, or `None` if it does not exist.
@@ -58,7 +58,7 @@ pub struct Disks {
     /// The number of replicas of each bucket among the initial nodes.
     copies: Cell<usize>,
     changes: RefCell<Option<Changes>>,
-    /// All servers are halted for a restore or a recovery.
+    /// Whether the checkers' log reads are suspended, because all servers are stopped for a restore or a recovery.
     is_frozen: Cell<bool>,
 }
 
@@ -66,13 +66,13 @@ pub struct Disks {
 struct Changes {
     members: Members,
     buckets: u16,
-    /// The machine of each node, by node number from 0.
+    /// Maps each zero-based node number to the index of the machine that runs the node.
     nodes: BTreeMap<usize, usize>,
     /// One more than the highest node number so far.
     node_count: usize,
-    /// Machines whose node number is not on their disk yet.
+    /// Machines that are joining the cluster and have not yet stored their node number on disk.
     joining: BTreeSet<usize>,
-    /// The disk of each node. Nodes without a machine have an empty one.
+    /// The simulated host of each node, by node number. A node without a machine gets a host with an empty disk.
     hosts: Vec<SimHost>,
     /// The `(completed disk operations, boots, is up)` of each machine when its disk was last read, for detecting
     /// changes.
@@ -103,7 +103,8 @@ impl Disks {
         self.copies.get() == 1
     }
 
-    /// Returns the boot count of the only machine, or 0 in a cluster, where an append attempt may outlive any restart.
+    /// Returns the boot count if there is only one machine. Returns 0 for a cluster, because there an append in flight
+    /// can still commit after any one machine restarts.
     pub fn boots(&self) -> u64 {
         match self.machines.as_slice() {
             [only] => only.boots(),
@@ -116,7 +117,7 @@ impl Disks {
         self.is_frozen.set(is_frozen);
     }
 
-    /// Switches the view to the single-node database on `machine`.
+    /// Makes the checkers read only the disk of `machine`, on which the database restarts as a single node.
     pub fn restart_on(&self, machine: usize) {
         *self.founders.borrow_mut() = vec![machine];
         *self.changes.borrow_mut() = None;
@@ -170,7 +171,7 @@ impl Disks {
         }
     }
 
-    /// Calls `with` on the membership history, if members may change.
+    /// Calls `with` on the membership history. Returns `None` if membership changes are not being tracked.
     pub fn members<T>(&self, with: impl FnOnce(&mut Members) -> T) -> Option<T> {
         self.changes.borrow_mut().as_mut().map(|changes| with(&mut changes.members))
     }

@@ -1,6 +1,6 @@
-//! Describes the events that led to a failure, one sentence each.
+//! Describes the trace events that led to a simulation failure, one sentence each.
 //!
-//! It shows the last faults and restarts, and the last events that concern the violated checker.
+//! The explanation shows the last faults and restarts, and the last events that are relevant to the failed check.
 
 use crate::lane::everything::Outcome;
 use crate::repro::Repro;
@@ -9,7 +9,7 @@ use crate::spec::RunSpec;
 use crate::timeline::field;
 use crate::trace::Event;
 
-/// Maximum number of events shown. It applies separately to faults and restarts, and to other events.
+/// An explanation shows at most this many faults and restarts, plus at most this many other trace events.
 const MOST_EVENTS: usize = 20;
 
 /// Selects the trace events that are relevant to a violation, in addition to faults and restarts.
@@ -58,7 +58,8 @@ fn checkers(role: &Role) -> &'static [&'static str] {
     }
 }
 
-/// Returns the prefixes of the trace event kinds that are relevant to `checker`, which belongs to no role.
+/// Returns the prefixes of the trace event kinds that are relevant to `checker`. Used for checkers that are not tied to
+/// a `Role`.
 fn kinds(checker: &str) -> &'static [&'static str] {
     match checker {
         // These checkers compare a read's result with the stored data. The violation already describes the read, so no
@@ -73,7 +74,7 @@ fn kinds(checker: &str) -> &'static [&'static str] {
     }
 }
 
-/// Whether an event is a fault, or the start or end of a server.
+/// Returns whether a trace event is a fault, a server start or a server stop.
 fn is_fault(event: &Event) -> bool {
     let kinds =
         ["fault.", "host.boot", "host.kill", "host.power_loss", "op.halt_all", "op.refound"];

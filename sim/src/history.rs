@@ -55,10 +55,10 @@ pub struct Draft {
     pub tags: Vec<Bytes>,
 }
 
-/// A transaction as a client submits it. Retries submit it again.
+/// A transaction as a client submits it. Every retry sends the same `Submission`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Submission {
-    /// Partition of the key.
+    /// The partition that `partition_key` maps to.
     pub partition: u16,
     /// Partition key.
     pub partition_key: u128,

@@ -1,15 +1,18 @@
-//! The coverage marks that a campaign must hit, to show that its simulations reach rarely executed branches.
+//! Lists the coverage marks (instrumented code locations) that a range of seeds must reach, to show that the
+//! simulations exercise rarely executed branches.
 
 use crate::campaign::{Lane, Summary};
 
-/// A coverage mark that a large enough campaign must hit. A miss by chance happens once in thousands of campaigns.
+/// An instrumented code location that the simulator must reach if it runs enough seeds. The chance of missing it
+/// through bad luck is one in several thousand.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct MustHit {
-    /// The lane that must hit the mark.
+    /// The kind of simulation that must reach the code location.
     pub lane: Lane,
-    /// The mark's name.
+    /// The name of the instrumented code location, such as `segment.roll`.
     pub name: &'static str,
-    /// The campaign size from which a hit is required: about ten times the average number of seeds per hit.
+    /// The code location must be reached if at least this many seeds run. This is about ten times the average number of
+    /// seeds needed to reach it.
     pub seeds: u64,
 }
 
@@ -29,7 +32,7 @@ const fn members(name: &'static str, seeds: u64) -> MustHit {
     MustHit { lane: Lane::Members, name, seeds }
 }
 
-/// The required coverage marks of all lanes.
+/// The instrumented code locations that each kind of simulation must reach.
 pub const MUST_HIT: [MustHit; 64] = [
     disk("append.cold_read", 50),
     disk("append.group_commit", 200),
@@ -97,7 +100,7 @@ pub const MUST_HIT: [MustHit; 64] = [
     everything("subscription.window_full", 50),
 ];
 
-/// Returns the coverage marks that the campaign missed although it ran enough seeds to require them.
+/// Returns the entries of `MUST_HIT` for `lane` that no simulation reached, although enough seeds ran to require them.
 pub fn missed(lane: Lane, summary: &Summary) -> Vec<MustHit> {
     let is_hit = |name: &str| summary.marks.keys().any(|site| site.name() == name);
     let is_due = |mark: &&MustHit| mark.lane == lane && mark.seeds <= summary.seeds;

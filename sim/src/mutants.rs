@@ -10,18 +10,18 @@ use crate::roles::RoleKind;
 pub struct Mutant {
     /// The name used in `mutant!(io, name)`.
     pub name: &'static str,
-    /// The lane that must catch the bug.
+    /// The kind of simulation that must catch the bug.
     pub lane: Lane,
     /// A description of the faulty behaviour.
     pub breaks: &'static str,
     /// Number of seeds within which the bug must be caught.
     pub budget_seeds: u64,
-    /// The initial number of servers, if the bug needs a specific one.
+    /// The initial number of servers, if the bug is triggered only with a specific cluster size.
     pub nodes: Option<u8>,
     /// The role (simulated operator or specialised client) that must catch the bug. Only this role and `beside` are
     /// enabled.
     pub role: Option<RoleKind>,
-    /// A second role that is needed to trigger the bug.
+    /// A second simulated operator or specialised client that must run alongside `role` to trigger the bug.
     pub beside: Option<RoleKind>,
 }
 
@@ -33,12 +33,12 @@ const fn replica(name: &'static str, breaks: &'static str, budget_seeds: u64) ->
     Mutant { lane: Lane::Replica, ..mutant(name, breaks, budget_seeds) }
 }
 
-/// A bug that the lane `everything` must catch.
+/// Defines a deliberate bug that the whole-system simulation must catch.
 pub(crate) const fn server(name: &'static str, breaks: &'static str, budget_seeds: u64) -> Mutant {
     Mutant { lane: Lane::Everything, ..mutant(name, breaks, budget_seeds) }
 }
 
-/// A bug that the lane `everything` must catch with `nodes` servers.
+/// Defines a deliberate bug that the whole-system simulation must catch when it starts with `nodes` servers.
 pub(crate) const fn servers(
     nodes: u8,
     name: &'static str,
@@ -52,7 +52,7 @@ const fn members(name: &'static str, breaks: &'static str, budget_seeds: u64) ->
     Mutant { lane: Lane::Members, ..mutant(name, breaks, budget_seeds) }
 }
 
-/// The bugs that the disk lane must catch.
+/// The deliberate bugs that the simulation of an embedded store (`Lane::Disk`) must catch.
 #[rustfmt::skip]
 pub const DISK: [Mutant; 28] = [
     mutant("skip_sync", "an append is acknowledged without an fsync", 5),
@@ -85,7 +85,7 @@ pub const DISK: [Mutant; 28] = [
     mutant("half_transaction", "readers see part of a transaction", 20),
 ];
 
-/// The bugs that the replica lane must catch.
+/// The deliberate bugs that the replication simulation (`Lane::Replica`) must catch.
 #[rustfmt::skip]
 pub const REPLICA: [Mutant; 30] = [
     replica("follower_acks_early", "a follower acknowledges entries before its fsync", 20),
@@ -120,8 +120,8 @@ pub const REPLICA: [Mutant; 30] = [
     replica("late_call_taken", "a delayed append is executed although a retry has superseded it", 200),
 ];
 
-/// The deliberate bugs that the ordinary clients of the lane `everything` must catch. Bugs that need a role are listed
-/// with that role.
+/// The deliberate bugs that the whole-system simulation must catch with ordinary clients alone. Bugs that need a
+/// simulated operator or specialised client are listed in the `roles` modules.
 #[rustfmt::skip]
 pub const SERVERS: [Mutant; 30] = [
     servers(1, "sync_skipped_rarely", "one fsync in a thousand is skipped", 200),
@@ -156,7 +156,7 @@ pub const SERVERS: [Mutant; 30] = [
     servers(3, "parcel_reversed", "a batch of forwarded appends arrives in reverse order", 100),
 ];
 
-/// The bugs that the members lane must catch.
+/// The deliberate bugs that the simulation of membership changes (`Lane::Members`) must catch.
 #[rustfmt::skip]
 pub const MEMBERS: [Mutant; 9] = [
     members("change_not_noted", "a membership change is written to the log but not to the state file", 20),
@@ -170,7 +170,7 @@ pub const MEMBERS: [Mutant; 9] = [
     members("holder_forgotten", "a node is removed from the cluster while it is still a voter", 100),
 ];
 
-/// Whether the bug with this name, including its `mutant/` prefix, is switched on.
+/// Returns whether the deliberate bug `name` is enabled. `name` must include the `mutant/` prefix.
 #[cfg_attr(not(feature = "mutants"), expect(unused_variables, reason = "this build has no bugs"))]
 pub(crate) fn is_on(io: &sierradb_io::Io, name: &'static str) -> bool {
     #[cfg(feature = "mutants")]
@@ -197,16 +197,18 @@ pub const HARD_TO_SEE: [(&str, &str); 2] = [
     ),
 ];
 
-/// The result of testing one mutant.
+/// The result of running the simulator with one deliberate bug enabled.
 #[derive(Debug, Clone)]
 pub struct Verdict {
-    /// The tested mutant.
+    /// The deliberate bug that was enabled.
     pub mutant: Mutant,
-    /// The number of seeds needed to catch the mutant, and the failure signature; `None` if it survived its budget.
+    /// The number of seeds needed to catch the bug, and the failure signature. `None` if the bug was not caught within
+    /// `budget_seeds`.
     pub killed: Option<(u64, String)>,
 }
 
-/// Runs each mutant (all of them, or those named) until it is caught or its budget is spent.
+/// Runs seeds for each deliberate bug in `only` (all bugs if it is empty), until the bug is caught or its seed budget
+/// is spent.
 pub fn score(only: &[String], first_seed: u64, jobs: usize) -> Vec<Verdict> {
     let is_wanted =
         |mutant: &Mutant| only.is_empty() || only.iter().any(|name| name == mutant.name);
@@ -224,7 +226,7 @@ fn judge(mutant: Mutant, first_seed: u64, jobs: usize) -> Verdict {
         ..Campaign::of(mutant.lane, first_seed, first_seed + mutant.budget_seeds)
     };
     let summary = run(&campaign, &|| true);
-    // A seed that also fails without the bug proves nothing.
+    // Rerun each failing seed without the deliberate bug, and count the bug as caught only if the seed then passes.
     let control = Campaign { mutants: BTreeSet::new(), ..campaign };
     let mut failures = summary.failures.into_iter();
     let first = failures.find(|failure| control.run_seed(failure.seed).result.is_ok());

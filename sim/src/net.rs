@@ -58,7 +58,7 @@ impl WorldNet {
     }
 }
 
-/// Whether `name` has the form of a server's (`n1`) or a client's (`c1`) name.
+/// Returns whether `name` is a simulated host name, such as `n1` for a server or `c1` for a client.
 fn is_host_name(name: &str) -> bool {
     name.strip_prefix(['n', 'c']).is_some_and(|number| number.parse::<u8>().is_ok())
 }

@@ -13,7 +13,7 @@ pub struct Promise {
     pub checkers: &'static [&'static str],
     /// The faults under which this promise is checked, as the letter codes explained in `simulation.md`.
     pub faults: &'static str,
-    /// The simulation lanes that check this promise.
+    /// The kinds of simulation that check this guarantee.
     pub lanes: &'static [Lane],
 }
 

@@ -22,8 +22,8 @@ pub trait Image {
     /// `None` if it does not exist.
     fn read(&self, file: &str, offset: u64, buf: &mut [u8]) -> Option<u64>;
 
-    /// Returns the decompressed bytes of a segment whose file differs between replicas because one replica has
-    /// compacted it.
+    /// Returns the decompressed bytes of a segment from any replica that has compacted it. Needed because compaction
+    /// makes the replicas' files differ.
     fn expanded_copy(&self, _file: &str) -> Option<Vec<u8>> {
         None
     }
@@ -118,7 +118,7 @@ const TAG: u16 = 1;
 const TRANSACTION_ID: u16 = 0x12;
 const SALT: u16 = 0x13;
 
-/// The number of bytes that restore the checksum of a redacted frame.
+/// Number of correction bytes that redaction writes into a frame so that its original checksum stays valid.
 const FIX_LEN: usize = 4;
 
 fn size(number: u64) -> usize {
@@ -173,7 +173,7 @@ fn crc(bytes: &[u8], from: usize, to: usize) -> u32 {
 }
 
 impl LogReader {
-    /// A reader before the first frame of `bucket`.
+    /// Creates a reader positioned before the first frame of `bucket`.
     pub fn new(bucket: u16) -> Self {
         Self {
             group: bucket + 1,
@@ -204,7 +204,7 @@ impl LogReader {
         self.segment
     }
 
-    /// The term and the index of the last frame. Raft compares logs by this pair.
+    /// Returns the Raft term and index of the last frame read. The log with the higher pair is more up to date.
     pub fn position(&self) -> (u64, u64) {
         (self.term, self.next_index - 1)
     }
@@ -214,7 +214,7 @@ impl LogReader {
         self.chain
     }
 
-    /// The last change of members that was read.
+    /// Returns the last membership change that was read.
     pub fn change(&self) -> Option<&Arc<Change>> {
         self.change.as_ref()
     }
@@ -240,7 +240,8 @@ impl LogReader {
                 if entered.is_err() {
                     *self = before;
                 }
-                // The next segment appears discontinuous if the current segment was compacted while it was being read.
+                // If the next segment does not continue the log, the current segment may have been compacted while it
+                // was being read. Retry on its decompressed bytes.
                 if matches!(entered, Err(End::Wrong(_)))
                     && self.expanded.is_none()
                     && let Some(expanded) = compacted::read(image, self.segment).or_else(|| {
@@ -367,14 +368,15 @@ pub fn noted(image: &impl Image) -> Option<Noted> {
     Some(Noted { replica: le::<8>(&slot, 48), members_index: le::<8>(&slot, 72) })
 }
 
-/// The voters that a bucket started with, if its state file still names them.
+/// Returns a bucket's initial voters from its state file, or `None` if the membership has changed since or the file
+/// lists no voters.
 pub fn first_voters(image: &impl Image) -> Option<Vec<u64>> {
     let slot = state_slot(image).filter(|slot| le::<8>(slot, 72) <= 1)?;
     let ids = (0..usize::from(*slot.get(104)?)).map(|nth| le::<8>(&slot, 112 + 8 * nth));
     Some(ids.collect()).filter(|ids: &Vec<u64>| !ids.is_empty())
 }
 
-/// The newest intact slot of a state file.
+/// Returns the newest intact copy of a bucket's state. The state file has two slots, each with one copy.
 fn state_slot(image: &impl Image) -> Option<Vec<u8>> {
     let mut slots = vec![0; 2 * SLOT_LEN];
     image.read("state", 0, &mut slots)?;

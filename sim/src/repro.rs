@@ -54,7 +54,8 @@ pub enum Expect {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Broken {
-    /// The checker and code. A replay reproduces the failure if its signature is equal.
+    /// The failed checker and its error code, such as `acked/lost`. A replay reproduces the failure if it fails with
+    /// the same signature.
     pub signature: String,
     /// The run-specific description.
     pub detail: String,
@@ -152,8 +153,8 @@ impl Repro {
         everything::run(&self.run, &self.options(keeps_events))
     }
 
-    /// Replays a corpus entry, and describes any unexpected result. The run must pass without its deliberate bugs, and
-    /// still reproduce its violation with them.
+    /// Replays this repro as a regression test, and describes any unexpected result. The simulation must pass with its
+    /// deliberate bugs disabled, and reproduce the recorded violation with them enabled.
     pub fn wrong(&self) -> Option<String> {
         if self.expect == Expect::Clean || !self.mutants.is_empty() {
             let outcome = everything::run(&self.run, &Options::default());

@@ -1,4 +1,5 @@
-//! The recorded results of campaigns and deliberate bugs (`sim/results.json`).
+//! Reads and updates `sim/results.json`, which records how many seeds have passed and which deliberate bugs were
+//! caught.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -20,7 +21,7 @@ const MAX_BYTES: usize = 4 << 20;
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Results {
-    /// The last clean campaign of each lane.
+    /// For each kind of simulation, the last recorded range of seeds that ran without failures.
     #[serde(default)]
     pub campaigns: Vec<CampaignResult>,
     /// The latest result for each deliberate bug.
@@ -28,13 +29,13 @@ pub struct Results {
     pub mutants: Vec<MutantResult>,
 }
 
-/// The record of a campaign without failures.
+/// The recorded result of a range of seeds that ran without failures.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct CampaignResult {
-    /// The simulation lane in which the campaign ran.
+    /// The kind of simulation that ran.
     pub lane: Lane,
-    /// The simulator version that ran the campaign.
+    /// The simulator version that ran the seeds.
     pub version: String,
     /// Number of seeds.
     pub seeds: u64,
@@ -50,7 +51,7 @@ pub struct MutantResult {
     pub name: String,
     /// A description of the faulty behaviour.
     pub breaks: String,
-    /// The simulation lane in which the bug was tested.
+    /// The kind of simulation in which the bug was tested.
     pub lane: Lane,
     /// Number of seeds needed to catch the bug, or `None` if it was not caught.
     pub seeds: Option<u64>,
@@ -80,8 +81,8 @@ impl Results {
         files::write(&root.join(PATH), &text)
     }
 
-    /// Records a campaign without failures. If its seeds directly follow the lane's recorded campaign of the same
-    /// version, the two results are merged, so long campaigns can run in parts.
+    /// Records a range of seeds that ran without failures. If it continues the range already recorded for the same
+    /// `Lane` and version, the two results are merged, so that a long range can run in parts.
     pub fn ran(&mut self, campaign: &Campaign, summary: &Summary) {
         let lane = campaign.lane;
         let version = env!("CARGO_PKG_VERSION").to_owned();

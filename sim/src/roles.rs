@@ -1,10 +1,12 @@
-//! The roles of the lane `everything`: applications and operators that act beside its clients, each on a host of its own.
+//! Roles: simulated applications and operators that run alongside the ordinary clients of the whole-system simulation,
+//! each on its own host.
 //!
-//! Each role is in half of the runs (swarm testing). Its module has:
+//! Each role is enabled in half of the simulations (swarm testing). Its module has:
 //!
 //! - `Step`, which is plain data. The shrinker may remove any step, so a step does nothing if it does not apply.
-//! - `draw`, which returns one [`Script`] for each actor of the role, and may add settings, machines and faults to the run.
-//! - `play`, which carries out a script on a [`Seat`] and judges every result against the model.
+//! - `draw`, which generates one random [`Script`] for each actor of the role, and may add settings, machines and
+//!   faults to the simulation.
+//! - `play`, which executes a script in the actor's environment ([`Seat`]) and checks every result against the model.
 //! - `BUGS`, the deliberate bugs that its checks must catch.
 
 mod backup;
@@ -48,10 +50,10 @@ pub struct Timed<T> {
     pub step: T,
 }
 
-/// The steps of one actor, in order.
+/// The steps that one simulated application or operator performs, in order.
 pub type Script<T> = Vec<Timed<T>>;
 
-/// A step that consists of an action and the seed from which its details are drawn.
+/// A script step that consists of an action and the seed for the action's random choices.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Seeded<A> {
@@ -59,7 +61,7 @@ pub struct Seeded<A> {
     seed: u64,
 }
 
-/// Turns actions and their start times into a script, by drawing a seed for each.
+/// Builds a script from actions and their start times, giving each action a random seed.
 fn seeded<A>(draw: &mut Prng, timed: Vec<(u64, A)>) -> Script<Seeded<A>> {
     let step = |(at_ms, action)| Timed { at_ms, step: Seeded { action, seed: draw.next_u64() } };
     timed.into_iter().map(step).collect()
@@ -70,7 +72,7 @@ fn narrow(number: u64) -> usize {
     usize::try_from(number).unwrap_or(usize::MAX)
 }
 
-/// Draws one of `items`, which must not be empty.
+/// Returns a random element of `items`, which must not be empty.
 fn pick<T: Clone>(draw: &mut Prng, items: &[T]) -> T {
     draw.pick(items).cloned().expect("a choice has items")
 }
@@ -82,7 +84,7 @@ impl Violation {
     }
 }
 
-/// Declares the roles from one list.
+/// Generates the `RoleKind` and `Role` enums, and their dispatch methods, from a list of role modules.
 macro_rules! roles {
     ($($(#[$doc:meta])* $name:ident in $module:ident,)*) => {
         /// The name of a role.
@@ -91,7 +93,7 @@ macro_rules! roles {
             $($(#[$doc])* $name,)*
         }
 
-        /// One actor of a role, with its script.
+        /// One simulated application or operator, with the steps that it performs.
         #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
         #[serde(rename_all = "kebab-case")]
         pub enum Role {
@@ -139,7 +141,7 @@ macro_rules! roles {
             }
         }
 
-        /// The deliberate bugs of all roles.
+        /// Returns the deliberate bugs that the simulated applications and operators must catch.
         pub fn bugs() -> impl Iterator<Item = Mutant> {
             let all = [$((RoleKind::$name, $module::BUGS)),*].into_iter();
             all.flat_map(|(role, bugs)| bugs.iter().map(move |bug| Mutant { role: Some(role), ..*bug }))
@@ -174,10 +176,11 @@ roles! {
     Forget in forget,
 }
 
-/// Adds roles to a run: the roles in `only` if given, and otherwise each role with probability one half.
+/// Adds roles (simulated applications and operators) to `spec`: those in `only` if given, and otherwise each role with
+/// probability one half.
 ///
-/// Runs whose faults can destroy the only copy of an event get no roles, because their results cannot be predicted
-/// exactly.
+/// Adds none if the simulation's faults can destroy the only copy of an event, because the roles could then not predict
+/// their results exactly.
 pub fn draw(spec: &mut RunSpec, only: Option<&[RoleKind]>) {
     if !spec.is_lossless() {
         return;

@@ -20,12 +20,12 @@ const DIR: &str = "/data";
 /// Maximum number of crash points to test, spread evenly over the disk operations of a startup.
 const MOST_CRASHES: u64 = 200;
 
-/// The events in the segments that the bundle contains in full.
+/// The events read from the segment files that a debug bundle contains in full.
 #[derive(Debug, Default)]
 pub struct Log {
     /// Events by their ids.
     pub events: BTreeMap<u128, Seen>,
-    /// Per partition the first and the last sequence.
+    /// The first and the last event sequence of each partition.
     pub partitions: BTreeMap<u16, (u64, u64)>,
 }
 
@@ -50,7 +50,7 @@ impl Bundle {
         self.files().next().is_some()
     }
 
-    /// Copies the data directory onto a powered-off machine.
+    /// Copies the bundled data directory onto `host`, which must be powered off.
     pub fn install(&self, host: &SimHost) {
         let known = |path: &Path| host.files().iter().any(|(file, _)| file == path);
         for (part, file) in self.files() {
@@ -63,7 +63,8 @@ impl Bundle {
         }
     }
 
-    /// Returns, per bucket, the first segment from which all segments are included in full.
+    /// Returns, for each bucket, the lowest segment number such that the bundle contains that segment and all later
+    /// segments in full.
     fn buckets(&self) -> BTreeMap<u16, u64> {
         let mut segments: BTreeMap<u16, BTreeMap<u64, bool>> = BTreeMap::new();
         for (part, file) in self.files() {
@@ -100,7 +101,8 @@ impl Bundle {
         log
     }
 
-    /// Returns the store's options: those fixed in the manifest, and the rest from the bundled configuration, if any.
+    /// Returns the options for opening the bundled store. Values stored in its manifest override the bundled
+    /// configuration file, if there is one.
     pub fn options(&self) -> DatabaseOptions {
         let manifest = self.text("data/manifest").unwrap_or_default();
         let line =

@@ -28,7 +28,7 @@ pub struct Bundle {
     members: BTreeMap<String, Vec<u8>>,
 }
 
-/// `bundle.json`; fields that are not needed here are left out.
+/// The fields of a bundle's metadata file, `bundle.json`, that the simulator uses.
 #[derive(Debug, Deserialize)]
 pub struct About {
     format: u64,
@@ -38,7 +38,7 @@ pub struct About {
     pub commit: Option<String>,
     /// How much of the data directory the bundle includes, as chosen with `--data`.
     pub data: String,
-    /// The redaction that was applied.
+    /// Description of the data that was redacted when the bundle was written.
     pub redaction: String,
     /// The archive members other than `bundle.json`.
     pub parts: Vec<Part>,

@@ -70,9 +70,9 @@ pub struct Note {
     pub event: String,
     /// The OS error number of a disk error.
     pub errno: Option<i32>,
-    /// Duration of a stall of all tasks.
+    /// For a `stall` event, how long all of the server's tasks were stalled, in milliseconds.
     pub late_ms: Option<u64>,
-    /// Size of a wall clock step.
+    /// For a `clock_step` event, how far the wall clock jumped, in milliseconds.
     pub by_ms: Option<i64>,
 }
 

@@ -1,7 +1,8 @@
-//! Converts a server's record into a run of the lane `everything`, with the same requests, timing and faults.
+//! Converts the requests, timing and faults that a real server recorded into a whole-system simulation.
 //!
-//! The run starts with an empty store and renames keys and streams, so it preserves the access pattern but not the
-//! data. The real server's thread schedule is not reproduced, so a failure may need several seeds ([`around`]).
+//! The simulation starts with an empty store and renames keys and streams, so it preserves the access pattern but not
+//! the data. The real server's thread schedule is not reproduced, so reproducing a failure may take several seeds
+//! ([`around`]).
 
 use std::collections::BTreeMap;
 
@@ -24,7 +25,7 @@ pub const MOST_CLIENTS: usize = 100;
 /// Maximum simulated duration of a bundle's replay.
 const MOST_MS: u64 = 600_000;
 
-/// Largest segment of a simulated store.
+/// Maximum segment size of the simulated store.
 const MOST_SEGMENT_BYTES: u64 = 64 << 20;
 
 /// Maximum downtime of a node after a crash.
@@ -37,7 +38,7 @@ const REQUEST_US: u64 = 5_000;
 const EIO: i32 = 5;
 const ENOSPC: i32 = 28;
 
-/// Builds the run that replays `record`. Returns `None` if no request can be replayed.
+/// Builds the specification of a simulation that replays `record`. Returns `None` if no request can be replayed.
 pub fn spec(record: &Record, options: &DatabaseOptions) -> Option<RunSpec> {
     let mut places = Places::default();
     record.ops.iter().for_each(|op| places.learn(op));
@@ -100,7 +101,7 @@ impl Pace {
     }
 }
 
-/// Returns a variation of `spec` with the same requests, a random machine and additional faults.
+/// Returns a variation of `spec` with the same requests, random machine parameters and additional faults.
 pub fn around(spec: &RunSpec, seed: u64) -> RunSpec {
     let drawn = RunSpec::draw_with(seed, &Choices::single_server());
     let clients = u8::try_from(spec.clients.len()).unwrap_or(u8::MAX);
@@ -173,7 +174,7 @@ struct Places {
     streams: Vec<Vec<String>>,
     /// For each partition, the index in `keys` of a partition key that maps to it.
     of_partition: BTreeMap<u16, u32>,
-    /// Next version by key and stream.
+    /// The next version of each stream, keyed by `(key index, stream index)`.
     next: BTreeMap<(u32, u32), u64>,
 }
 

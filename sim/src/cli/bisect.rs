@@ -7,7 +7,7 @@ use std::process::Command;
 use super::args::{Wrong, say};
 use super::replay::{CLEAN, load};
 
-/// The work tree, which is reused by later searches, and its build directory.
+/// Paths of the git work tree that `sim bisect` reuses between invocations, and of that tree's build directory.
 const TREE: &str = "target/bisect/tree";
 const BUILT: &str = "target/bisect/target";
 
@@ -68,7 +68,7 @@ pub(super) fn step(args: &StepArgs) -> Result<u8, Wrong> {
     Ok(match line {
         "" => SKIP,
         line if line.starts_with(CLEAN) => 0,
-        // Older commits report a clean run in these words.
+        // The simulator of older commits prints one of these two phrases if the replay finds no violation.
         line if line.contains("NOT reproduced") || line.contains("passed as expected") => 0,
         line if line.contains(&repro.violation.signature) => 1,
         _ => SKIP,

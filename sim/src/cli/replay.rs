@@ -11,7 +11,7 @@ use crate::files;
 use crate::repro::{Expect, MAX_BYTES, Repro, ShrinkReport};
 use crate::shrink::{self, Limits};
 
-/// The start of the line that `sim replay` prints if the run violates no promise.
+/// Prefix of the line that `sim replay` prints if the simulation violates no guarantee.
 pub(super) const CLEAN: &str = "replay   the run is clean";
 
 #[derive(Debug, clap::Args)]

@@ -160,7 +160,7 @@ fn report(campaign: &Campaign, summary: &Summary, took: Duration) {
     say(&format!("         {}", counts.join("  ")));
 }
 
-/// Returns the throughput in runs (not seeds) per CPU hour.
+/// Returns the number of simulations per CPU hour. A seed that runs twice counts as two simulations.
 fn per_cpu_hour(campaign: &Campaign, summary: &Summary, took: Duration) -> u64 {
     let times = if campaign.repeats == Repeats::Twice { 2 } else { 1 };
     let cpu_ms = u64::try_from(took.as_millis()).unwrap_or(u64::MAX).max(1) * campaign.jobs as u64;

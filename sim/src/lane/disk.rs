@@ -1,8 +1,8 @@
-//! The lane `disk`: one embedded store on a simulated disk, which crashes and recovers repeatedly.
+//! Simulates one embedded store that crashes and recovers repeatedly (`--lane disk`).
 //!
-//! A run is a series of boots. Each opens the store, checks the recovered state, runs clients, and ends with a crash at
-//! any point (including startup and close), a kill or a clean close. The last boot has no faults: all data is read back
-//! and compared with the model and with the independent reader.
+//! A simulation is a series of boots. Each boot opens the store, checks the recovered state, runs clients, and ends
+//! with a crash at any point (including startup and close), a kill or a clean close. The last boot has no faults: all
+//! data is read back and compared with the model and with the output of the simulator's own log parser.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -35,13 +35,14 @@ const LAST_FRAME_READ_BYTES: u64 = 4 << 10;
 /// boundary.
 const SCAN_READS_BYTES: u64 = 256 << 10;
 
-/// Number of events looked up by id in the second of the final verification boots.
+/// Number of events looked up by id when the final verification reopens the store for a second check.
 const SECOND_LOOK_IDS: usize = 50;
 
-/// Maximum number of attempts to open the store at the end of a run. Some may fail on faults that are still armed.
+/// Maximum number of attempts to open the store at the end of a simulation. Retries are needed because a fault that was
+/// scheduled earlier may still trigger.
 const LAST_OPENS: u32 = 12;
 
-/// The statistics of one simulation in the lane `disk`.
+/// The statistics of one simulation of an embedded store.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Report {
     /// Number of completed boots.
@@ -50,11 +51,11 @@ pub struct Report {
     pub power_losses: u64,
     /// Number of acknowledged appends.
     pub acks: u64,
-    /// Events durable at the end.
+    /// Number of durable events at the end of the simulation.
     pub events: u64,
     /// Number of torn tails that recovery found.
     pub torn: u64,
-    /// Hits of coverage marks.
+    /// How often each coverage mark (instrumented code location) was reached.
     pub marks: BTreeMap<Site, u64>,
 }
 
@@ -72,7 +73,7 @@ impl Report {
     }
 }
 
-/// The state of one running simulation in the lane `disk`.
+/// The state of a running simulation of an embedded store.
 pub(super) struct Run<'a> {
     pub(super) spec: &'a DiskSpec,
     pub(super) world: World,
@@ -80,7 +81,7 @@ pub(super) struct Run<'a> {
     pub(super) dir: PathBuf,
     pub(super) draw: Prng,
     report: Report,
-    /// The sync that a power loss will interrupt, counted from when the store has opened.
+    /// If `Some(n)`, a power loss interrupts sync number `n`, counting from when the store has opened.
     pub(super) torn_sync: Option<u64>,
     /// Whether the last boot ended by an orderly close.
     was_closed: bool,
@@ -127,7 +128,7 @@ impl<'a> Run<'a> {
         self.finish().await
     }
 
-    /// One boot, from start to crash or close.
+    /// Boots the host, opens the store, and runs the workload until the store crashes or closes.
     async fn cycle(&mut self, cycle: u32) -> Checked {
         self.damage_files();
         self.set_clock_back();
@@ -276,9 +277,9 @@ impl<'a> Run<'a> {
         Ok(())
     }
 
-    /// Checks that recovery reports no sequence beyond the end of the log. This applies if a lying disk loses all
-    /// falsely synced data, which leaves a prefix of the log. Buckets with sealed segments are skipped, because startup
-    /// trusts their index files.
+    /// Checks that recovery reports no sequence beyond the end of the log. The check runs only if the disk loses all
+    /// data that it falsely reported as synced, so that a prefix of the log remains. Buckets with sealed segments are
+    /// skipped, because startup trusts their index files.
     fn nothing_beyond_the_log(&self, db: &Database) -> Checked {
         if self.spec.machine.survival != Survival::Permille(0) {
             return Ok(());

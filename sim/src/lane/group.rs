@@ -1,5 +1,5 @@
-//! The lane `replica`: three to five SierraDB nodes that must keep one history despite message and machine faults.
-//! Clients run inside the nodes, so only replication lies between them and the disks.
+//! The replication simulation (`--lane replica`): three to five SierraDB nodes must agree on one event history despite
+//! message and machine faults. Clients call the nodes in-process, which tests replication without the server layer.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -42,7 +42,8 @@ const LOOK_MS: u64 = 20;
 /// `ExpectedVersion::Exists`, so they fail instead of creating the stream.
 const YOUNG_NS: u64 = 8_000_000_000;
 
-/// Duration of a full pass of the fast scrub. Two passes fit into the fault-free phase.
+/// Duration of one full scrub (background checksum scan). It is short enough for two scrubs to fit into the fault-free
+/// phase.
 const SCRUB_INTERVAL: Duration = Duration::from_secs(4);
 
 /// The event id bit that marks the second append of a pipelined pair.
@@ -200,7 +201,7 @@ pub fn spec(seed: u64) -> ReplicaSpec {
     spec
 }
 
-/// Runs one simulation of the lane `replica` for `seed`.
+/// Runs the replication simulation for `seed`.
 pub fn run(seed: u64, mutants: &BTreeSet<String>) -> Outcome {
     let spec = ReplicaSpec { mutants: mutants.clone(), ..spec(seed) };
     carry_out(&spec, &Sizes::draw(seed, spec.nodes))
@@ -236,8 +237,8 @@ async fn live(seat: Seat, sizes: &Sizes, book: &RefCell<Book>, seed: u64, life: 
         Beginning::Together { nodes, factor: sizes.factor, cluster: u128::from(seed) << 64 };
     let options = NodeOptions::new(DIR.into(), sizes.database(), beginning);
     loss::strike(&seat, sizes.victim, book, seed, life);
-    // Startup may never finish: a node with a wiped disk waits for an operator to admit it, and this lane has no
-    // operator.
+    // Make startup cancellable, because it may never finish: a node with a wiped disk waits for an operator to admit
+    // it, and this simulation has no operator.
     let start = Node::start(seat.io.clone(), seat.link.clone(), options);
     let Some(started) = seat.stop.run_until_cancelled(start).await else { return };
     let node = match started {
@@ -321,7 +322,7 @@ async fn watch(seat: &Seat, node: &Node, sizes: &Sizes, book: &RefCell<Book>) {
     }
 }
 
-/// A client inside a node.
+/// A simulated client that calls one node in-process.
 struct Client<'a> {
     node: &'a Node,
     seat: &'a Seat,
@@ -339,7 +340,8 @@ impl Client<'_> {
         let done = self.work_until_rest().await;
         let is_first = self.key & 0xff == 0;
         let done = match done {
-            // Corruption in a sealed segment is repaired when a read encounters it.
+            // Read all data, because without a scrub, corruption in a sealed segment is repaired only when a read
+            // encounters it.
             Ok(()) if is_first && !self.sizes.is_scrubbed => match self.read_all().await {
                 Ok(()) => self.read_here().await,
                 broken => broken,
@@ -368,7 +370,7 @@ impl Client<'_> {
         Ok(())
     }
 
-    /// A stream, and the partition key that all of its events have.
+    /// Returns the id and the partition key of stream `number`.
     fn stream(&self, number: u64) -> (StreamId, Uuid) {
         let stream = StreamId::new(format!("stream-{number}")).expect("a valid id");
         let key = Uuid::from_u64_pair(number, number.wrapping_mul(0x9e37_79b9));
@@ -377,7 +379,8 @@ impl Client<'_> {
 
     async fn append(&mut self) -> Checked {
         self.is_calm = self.seat.calm.is_cancelled();
-        // Sometimes use a new stream, so that an append that expects it to exist may arrive before it does.
+        // Sometimes use a new stream, so that an append with `ExpectedVersion::Exists` can arrive before the stream is
+        // created.
         let now_ns = self.seat.io.clock().wall_ns();
         let is_young = self.draw.chance(1, 3);
         let number = match is_young {

@@ -1,4 +1,5 @@
-//! The lanes. Each one sets up a system under test, runs a workload against it under faults, and calls the checkers.
+//! The kinds of simulation, called lanes. Each lane sets up a system under test, runs a workload against it under
+//! faults, and calls the checkers.
 //!
 //! | `--lane` | Module | System under test |
 //! |---|---|---|

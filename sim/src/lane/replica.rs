@@ -1,5 +1,5 @@
-//! The harness of the lane `replica`: runs one program per machine, linked by queues that may lose, duplicate and
-//! reorder messages.
+//! The harness of the replication simulation: runs one program per machine, linked by queues that may lose, duplicate
+//! and reorder messages.
 //!
 //! The harness is independent of the programs. They get an `Io` and their links at each start, and a checker inspects
 //! the disks at the end. All machines share one thread and one virtual clock.
@@ -31,11 +31,11 @@ const START_AGAIN_MS: u64 = 100;
 /// Time limit for background work to finish after the faults end, and the polling interval.
 const SETTLE_MS: (u64, u64) = (60_000, 500);
 
-/// The parameters of a run in the lane `replica`.
+/// The parameters of one replication simulation.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ReplicaSpec {
-    /// The seed of all keyed random streams.
+    /// The seed from which all random choices of the simulation are derived.
     pub seed: u64,
     /// Number of machines.
     pub nodes: u8,
@@ -45,7 +45,7 @@ pub struct ReplicaSpec {
     pub quiet_ms: u64,
     /// Network conditions during the fault phase.
     pub weather: Weather,
-    /// The schedule of other faults.
+    /// The scheduled faults, such as crashes, network partitions and disk faults.
     pub nemesis: Vec<Scheduled>,
     /// Names of the enabled deliberate bugs.
     #[serde(default)]
@@ -53,14 +53,14 @@ pub struct ReplicaSpec {
 }
 
 impl ReplicaSpec {
-    /// Generates the run for `seed`, with three or five machines and random network conditions.
+    /// Generates the simulation parameters for `seed`, with three or five machines and random network conditions.
     pub fn draw(seed: u64) -> Self {
         let mut draw = Prng::new(seed ^ 0x6c61_6e65_0000_0002);
         let nodes = draw.pick(&[3, 3, 3, 5]).copied().unwrap_or(3);
         Self::draw_on(seed, nodes, &mut draw)
     }
 
-    /// Generates a run with `nodes` machines.
+    /// Generates random simulation parameters for a cluster of `nodes` machines.
     pub fn draw_on(seed: u64, nodes: u8, draw: &mut Prng) -> Self {
         let longest = draw.pick(&[500, 5_000, 80_000]).copied().unwrap_or(500);
         let mut permille = || draw.pick(&[0, 0, 10, 200]).copied().unwrap_or(0);
@@ -101,7 +101,7 @@ struct Hours {
     rest: Shutdown,
 }
 
-/// How a run ended.
+/// The result and statistics of one replication simulation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Outcome {
     /// The checker's result. A panic counts as a violation.
@@ -112,7 +112,7 @@ pub struct Outcome {
     pub traffic: Traffic,
     /// Number of program starts.
     pub boots: u64,
-    /// Hits of coverage marks on all machines.
+    /// How often each coverage mark (instrumented code location) was reached, summed over all machines.
     pub marks: BTreeMap<Site, u64>,
 }
 
@@ -224,7 +224,8 @@ impl Node {
             mutants: spec.mutants.clone(),
             host: number.into(),
             least_knobs: crate::config::least_knobs(seed),
-            // A torn sector could corrupt synced data, which these runs do not allow for.
+            // Make sector writes atomic, because a torn sector could corrupt synced data, which this simulation's
+            // checkers do not expect.
             sectors: SectorWrites::Atomic,
             ..SimConfig::swarm(seed)
         };
@@ -282,7 +283,8 @@ struct Stage<'a, I> {
     nodes: &'a [Node],
     board: &'a Switchboard,
     insight: &'a I,
-    /// Maps each leader-relative node number to a node.
+    /// The node index for each leader-relative node number: entry 0 is the leader as of the last `Act::Cast`, entry 1
+    /// the next node, and so on.
     cast: Vec<usize>,
     /// The resolved node and peer of each active fault, saved because the mapping in `cast` may change before the fault
     /// ends.

@@ -1,4 +1,4 @@
-//! The faults of the disk lane: crash points, failing operations and corrupted bytes.
+//! Fault injection for the simulation of an embedded store: crashes, failing disk operations and corrupted bytes.
 
 use std::path::Path;
 
@@ -8,7 +8,7 @@ use sierradb_io::{DiskOp, Prng};
 use super::disk::Run;
 use crate::config::Trouble;
 
-/// Coverage marks that serve as crash points.
+/// Names of the instrumented code locations at which the simulator may crash the store.
 const CRASH_MARKS: [&str; 8] = [
     "segment.roll",
     "segment.sealed",
@@ -64,15 +64,15 @@ impl Run<'_> {
         self.world.host.crash_at(point, kind);
     }
 
-    /// Arms a power loss in the middle of a batch, to produce a torn tail. This waits until the store is open, because
-    /// startup only rewrites existing data, which cannot tear.
+    /// Schedules a power loss during the sync of a batch, to leave a partly written log tail. Called only once the
+    /// store is open, because startup only rewrites existing data, which cannot tear.
     pub(super) fn arm_torn_sync(&mut self) {
         if let Some(nth) = self.torn_sync.take() {
             self.world.host.crash_at(CrashPoint::Unsynced(".seg", nth), CrashKind::Power);
         }
     }
 
-    /// Arms faults for future disk operations.
+    /// Schedules I/O errors or falsely successful syncs for this boot, depending on the simulation's fault class.
     pub(super) fn inject_errors(&mut self, closes: bool) {
         match self.spec.trouble {
             Trouble::Errors => {
@@ -81,8 +81,8 @@ impl Run<'_> {
                 self.fail((DiskOp::Sync, OpFault::Eio, ".seg"));
                 self.hide_index_files();
             }
-            // Fake syncs mostly in boots that end with a clean close. Losing data that no checkpoint covers would leave
-            // the log permanently corrupt.
+            // Let syncs falsely report success mostly in boots that end with a clean close, which writes a checkpoint.
+            // Losing data that no checkpoint covers would leave the log permanently corrupt.
             Trouble::Lying if closes || self.draw.chance(1, 4) => self.lie(),
             Trouble::Lying
             | Trouble::Crashes
@@ -106,7 +106,7 @@ impl Run<'_> {
         (op, fault, draw.pick(&targets).unwrap_or(&".seg"))
     }
 
-    /// Arms a fault on a future matching operation, in two boots out of three.
+    /// With probability 2/3, schedules `fault` for a future `op` on a file whose name ends in `suffix`.
     fn fail(&mut self, (op, fault, suffix): (DiskOp, OpFault, &str)) {
         let far = self.draw.below(4);
         let after = self.draw.below(4 << far);
@@ -136,7 +136,7 @@ impl Run<'_> {
         }
     }
 
-    /// Usually makes one or many upcoming segment syncs report success without persisting anything.
+    /// With probability 2/3, makes one or many upcoming segment syncs report success without persisting anything.
     fn lie(&mut self) {
         let after = self.draw.below(8);
         if self.draw.chance(2, 3) {

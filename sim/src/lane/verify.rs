@@ -40,7 +40,7 @@ pub async fn heads(world: &World, db: &Database, watch: &Watch) -> Checked {
 /// and stream.
 ///
 /// # Errors
-/// Fails if a result differs from the model or from the independent reader.
+/// Fails if a result differs from the model, or from the events that the simulator's own log parser finds on disk.
 pub async fn everything(world: &World, db: &Database, watch: &Watch, by_id: usize) -> Checked {
     let client = Client::new(world, db, watch, Prng::new(0));
     let is_exact = world.is_whole();

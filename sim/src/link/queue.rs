@@ -1,8 +1,8 @@
-//! In-memory queues that link the nodes of the lane `replica`.
+//! In-memory queues that link the nodes of the replication simulation.
 //!
-//! With the default [`Weather`], they satisfy the contract of [`ClusterLink`]. Otherwise they are less reliable than
-//! any real transport: they also lose, duplicate and reorder frames within one connection (link epoch). Code that
-//! tolerates these faults also tolerates a real network.
+//! With the default network conditions ([`Weather`]), the queues satisfy the contract of [`ClusterLink`]. Otherwise
+//! they are less reliable than any real transport: they also lose, duplicate and reorder frames within one connection
+//! (link epoch). Code that tolerates these faults also tolerates a real network.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -16,17 +16,17 @@ use tokio::sync::Notify;
 
 use crate::lane::world_sleep;
 
-/// Maximum number of frames in flight per class and direction.
+/// Maximum number of frames in flight per traffic class (such as Raft or RPC) in each direction of a link.
 const QUEUE_FRAMES: usize = 1_000;
 
 /// Maximum frame size.
 const FRAME_BYTES: usize = 16 << 20;
 
-/// The size that separates heartbeats, votes and their replies (shorter) from frames with log entries (longer).
+/// A Raft frame longer than this is assumed to carry log entries. Heartbeats, votes and their replies are shorter.
 const ENTRIES_BYTES: usize = 128;
 
-/// The delay until a node detects a connect or disconnect, in microseconds: the minimum, and two maximums that the seed
-/// chooses from.
+/// Bounds of the delay until a node detects a connect or disconnect, in microseconds: `(minimum, possible maximums)`.
+/// Each simulation picks one of the maximums at random.
 const NOTICE_US: (u64, [u64; 2]) = (1_000, [50_000, 2_000_000]);
 
 /// Network conditions: delay, loss, duplication and reordering.
@@ -39,7 +39,7 @@ pub struct Weather {
     pub lost_permille: u32,
     /// Frames duplicated per 1,000.
     pub repeated_permille: u32,
-    /// Whether frames of the same class may be reordered.
+    /// Whether frames of the same traffic class may arrive out of order.
     pub overtakes: bool,
 }
 
@@ -76,10 +76,10 @@ pub enum Held {
     Entries,
 }
 
-/// One direction between two nodes.
+/// One direction of a link, as `(sender, receiver)`.
 type Way = (NodeId, NodeId);
 
-/// A frame with its class and the sender's link epoch.
+/// A sent frame: its traffic class, the id of the connection (link epoch) that it was sent on, and its body.
 type Sent = (Class, LinkEpoch, Bytes);
 
 /// All links of a simulation.
@@ -97,10 +97,11 @@ struct QueueState {
     /// The running nodes, each with its incarnation number and its configured peers.
     nodes: BTreeMap<NodeId, (u64, BTreeSet<NodeId>)>,
     lives: u64,
-    /// For each pair of nodes (lower id first), the link epoch and the time at which they detect its last change.
+    /// For each pair of nodes (lower id first), the id of their open connection, if any, and the time at which they
+    /// detect the latest connect or disconnect.
     pairs: BTreeMap<Way, (Option<LinkEpoch>, u64)>,
     epochs: u64,
-    /// The epoch that each node has last seen for each peer.
+    /// For each `(node, peer)`, the id of the connection that the node believes to be open.
     known: BTreeMap<Way, LinkEpoch>,
     cuts: BTreeSet<Way>,
     held: BTreeMap<Way, (Held, Vec<Sent>)>,
@@ -125,7 +126,7 @@ fn pair(a: NodeId, b: NodeId) -> Way {
 }
 
 impl Switchboard {
-    /// Creates a switchboard without nodes.
+    /// Creates a simulated network with no nodes attached.
     pub fn new(seed: u64, world: SimHost, weather: Weather) -> Arc<Self> {
         let mut draw = Prng::new(seed ^ 0x0071_7565_7565_7321);
         let state = QueueState {
@@ -380,7 +381,7 @@ impl QueueState {
     }
 }
 
-/// The links of one incarnation of a node.
+/// A node's handle to the simulated network. It is valid until the node stops or crashes.
 struct QueueLink {
     board: Arc<Switchboard>,
     node: NodeId,

@@ -1,5 +1,5 @@
-//! Acts: the individual faults of a schedule. Each names its target and duration, uses no randomness, and has no effect
-//! if it no longer applies. So a schedule stays valid when any acts are removed.
+//! Defines `Act`, one fault or operator action in a simulation's schedule. An act specifies its target and duration,
+//! uses no randomness, and has no effect if it no longer applies. So a schedule stays valid when any acts are removed.
 
 use serde::{Deserialize, Serialize};
 
@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 pub struct Scheduled {
     /// Milliseconds since the run began.
     pub at_ms: u64,
-    /// The act to execute.
+    /// The fault to inject or the operator action to perform.
     pub act: Act,
 }
 
@@ -21,10 +21,10 @@ pub const PARTS: u8 = 100;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "do", rename_all = "kebab-case", deny_unknown_fields)]
 pub enum Act {
-    /// Maps the leader-relative node numbers: the first to the current leader, and the rest to the following nodes in
-    /// ring order. Only in the replica lanes.
+    /// Binds node number `PARTS` to the current leader, and `PARTS + 1` onwards to the following nodes in ring order,
+    /// so that later faults can target them. Only in the replication and membership simulations.
     Cast,
-    /// An operator transfers leadership to a node. Only in the replica lanes.
+    /// An operator transfers leadership to a node. Only in the replication and membership simulations.
     HandOver {
         /// The new leader.
         node: u8,
@@ -93,9 +93,9 @@ pub enum Act {
     Part {
         /// The first node.
         node: u8,
-        /// The second node. The act has no effect if this equals `node`.
+        /// The second node. The fault has no effect if this equals `node`.
         peer: u8,
-        /// The effect on their messages.
+        /// Whether messages between the two nodes are lost or delayed, and in which direction.
         how: Parted,
         /// Duration of the partition.
         for_ms: u64,
@@ -189,17 +189,19 @@ pub enum Moment {
     Operation(u64),
     /// At the end of the nth sync from now.
     Sync(u64),
-    /// During the nth segment sync from now that has data to tear.
+    /// During the nth sync from now of a segment that has unsynced data, so that the data may be only partly persisted.
     TornSync(u64),
-    /// At the nth hit of a coverage mark from [`CRASH_MARKS`], [`REMOVAL_MARKS`] or [`REPLICA_MARKS`].
+    /// When the named code location is reached for the nth time. The name must be in [`CRASH_MARKS`], [`REMOVAL_MARKS`]
+    /// or [`REPLICA_MARKS`].
     Mark(String, u64),
-    /// At a given number of disk operations after a coverage mark is hit, whatever the mark's name.
+    /// A given number of disk operations after reaching a coverage mark (instrumented code location). The mark is
+    /// selected by `group`, not by name.
     AfterMark {
-        /// Selects the subset of marks whose hits are counted.
+        /// Selects the subset of instrumented code locations that count towards `nth`.
         group: u8,
-        /// The number of the hit that arms the crash.
+        /// How many times the selected code locations must be reached before the countdown to the crash starts.
         nth: u64,
-        /// Number of disk operations from that hit to the crash.
+        /// Number of disk operations between reaching the code location and the crash.
         operation: u64,
     },
 }
@@ -214,12 +216,14 @@ pub enum Parted {
     OneWay,
     /// Messages are delayed in both directions.
     Held,
-    /// RPCs to the peer are delayed, but Raft messages are not. Same as [`Self::Held`] outside the replica lanes.
+    /// RPCs to the peer are delayed, but Raft messages are not. The whole-system simulation treats this as
+    /// [`Self::Held`].
     LateRequests,
-    /// One RPC in three is delayed, so the others overtake it. Same as [`Self::Held`] outside the replica lanes.
+    /// One RPC in three is delayed, so that later RPCs overtake it. The whole-system simulation treats this as
+    /// [`Self::Held`].
     SomeLateRequests,
-    /// Raft messages longer than a heartbeat are delayed, so the peer gets heartbeats but no entries. Same as
-    /// [`Self::Held`] outside the replica lanes.
+    /// Raft messages longer than a heartbeat are delayed, so the peer gets heartbeats but no entries. The whole-system
+    /// simulation treats this as [`Self::Held`].
     LateEntries,
 }
 
@@ -245,7 +249,7 @@ pub enum Failing {
     SlowSync,
 }
 
-/// Coverage marks that serve as crash points.
+/// Names of the instrumented code locations at which the simulator may crash a node.
 pub const CRASH_MARKS: [&str; 6] = [
     "segment.roll",
     "segment.sealed",
@@ -255,7 +259,7 @@ pub const CRASH_MARKS: [&str; 6] = [
     "append.group_commit",
 ];
 
-/// Coverage marks that serve as crash points during a redaction or a compaction.
+/// Names of the instrumented code locations in redaction and compaction at which the simulator may crash a node.
 pub const REMOVAL_MARKS: [&str; 6] = [
     "redaction.journal_written",
     "redaction.patched",
@@ -265,7 +269,7 @@ pub const REMOVAL_MARKS: [&str; 6] = [
     "compaction.renamed",
 ];
 
-/// Coverage marks that serve as crash points and are reached only on cluster replicas.
+/// Names of the instrumented code locations in replication at which the simulator may crash a cluster node.
 pub const REPLICA_MARKS: [&str; 3] =
     ["replica.voted", "replica.damage_cleared", "replica.cut_written_over"];
 
@@ -326,7 +330,7 @@ impl Act {
         }
     }
 
-    /// Returns the direction and size of a clock jump, or `None` for other acts.
+    /// Returns the direction and size of a `ClockJump`, or `None` for any other variant.
     pub fn clock_jump(&self) -> Option<(&'static str, u64)> {
         match self {
             Self::ClockJump { by_ms, .. } => {
@@ -336,7 +340,7 @@ impl Act {
         }
     }
 
-    /// Returns the duration, or 0 for acts that are instantaneous or wait for a trigger.
+    /// Returns the fault's duration, or 0 if it is instantaneous or waits for a trigger.
     pub fn lasts_ms(&self) -> u64 {
         match self {
             Self::Kill { down_ms: ms, .. }

@@ -10,8 +10,8 @@ use super::act::{Act, CRASH_MARKS, Failing, Moment, REMOVAL_MARKS, REPLICA_MARKS
 /// Free bytes that remain on a filled disk.
 const FULL_BYTES: u64 = 4_096;
 
-/// Applies `act` if it needs only `host`. The lane handles acts that stop the process, cut links or depend on file
-/// contents.
+/// Injects the fault `act` if doing so needs only `host`. The caller must handle faults that stop the process, cut
+/// links or depend on file contents.
 pub fn strike(host: &SimHost, act: &Act) {
     match act {
         Act::Crash { point, power, .. } => {

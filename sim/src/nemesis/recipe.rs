@@ -1,4 +1,4 @@
-//! Recipes: generators of scheduled faults (acts). The seed selects which recipes a simulation run uses.
+//! Fault schedule generators, called recipes. The seed selects which recipes a simulation uses.
 
 use sierradb_io::Prng;
 
@@ -8,13 +8,13 @@ use crate::config::Trouble;
 /// A named generator of scheduled faults.
 #[derive(Debug, Clone, Copy)]
 pub struct Recipe {
-    /// The recipe's name, which also keys its random stream.
+    /// The generator's name. Its hash is mixed into the seed, so that each generator gets independent random numbers.
     pub name: &'static str,
-    /// Generates the recipe's scheduled faults.
+    /// The function that generates the scheduled faults.
     make: fn(&mut Prng, &Scene) -> Vec<Scheduled>,
 }
 
-/// The run parameters that recipes depend on.
+/// The simulation parameters that are needed to generate a fault schedule.
 #[derive(Debug, Clone, Copy)]
 pub struct Scene {
     /// Duration of the fault phase.
@@ -25,7 +25,8 @@ pub struct Scene {
     pub clients: u8,
 }
 
-/// Recipes that apply to any run. Each is selected independently, usually with probability one half.
+/// The fault generators that suit any number of nodes. Each is enabled independently, usually with probability one
+/// half.
 pub const ALWAYS: [Recipe; 10] = [
     Recipe { name: "power-during-sync", make: power_during_sync },
     Recipe { name: "crash-at-mark", make: crash_at_mark },
@@ -39,27 +40,27 @@ pub const ALWAYS: [Recipe; 10] = [
     Recipe { name: "crash-after-mark", make: crash_after_mark },
 ];
 
-/// Network partition recipes, which apply only to simulations with several nodes.
+/// The generators of network partitions, which apply only to simulations with several nodes.
 pub const BETWEEN_NODES: [Recipe; 2] =
     [Recipe { name: "parts", make: parts }, Recipe { name: "alone", make: alone }];
 
 impl Recipe {
-    /// Generates the recipe's scheduled faults for `scene`.
+    /// Generates scheduled faults for the duration, nodes and clients given in `scene`.
     pub fn acts(&self, seed: u64, scene: &Scene) -> Vec<Scheduled> {
         let key = xxhash_rust::xxh3::xxh3_64(self.name.as_bytes());
         (self.make)(&mut Prng::new(seed ^ key), scene)
     }
 }
 
-/// Generates the fault schedule of a run with servers. Some runs have few recipes or none, so that long procedures
-/// finish undisturbed.
+/// Generates the fault schedule of a whole-system simulation. Some seeds get few faults or none, so that long
+/// procedures can finish undisturbed.
 pub fn plan(seed: u64, trouble: Trouble, scene: &Scene) -> Vec<Scheduled> {
     let one_in = Prng::new(seed ^ 0x6361_6c6d).pick(&[2, 2, 2, 2, 6, 30]).copied().unwrap_or(2);
     plan_from(&ALWAYS, one_in, seed, trouble, scene)
 }
 
-/// Generates the fault schedule for the replica lanes. Omits the `crash-after-mark` recipe, because these lanes
-/// schedule their own crashes at coverage marks.
+/// Generates the fault schedule of a replication or membership simulation. Omits the `crash-after-mark` generator,
+/// because those simulations schedule their own crashes at specific code locations.
 pub fn plan_for_replicas(seed: u64, scene: &Scene) -> Vec<Scheduled> {
     let [recipes @ .., _] = &ALWAYS;
     plan_from(recipes, 2, seed, Trouble::Crashes, scene)
@@ -165,7 +166,8 @@ fn crash_at_mark(draw: &mut Prng, scene: &Scene) -> Vec<Scheduled> {
     })
 }
 
-/// Crashes a node a few operations after an arbitrary coverage mark, to interrupt rare procedures.
+/// Crashes a node a few disk operations after it reaches a random instrumented code location, to interrupt rarely
+/// executed procedures.
 fn crash_after_mark(draw: &mut Prng, scene: &Scene) -> Vec<Scheduled> {
     some(draw, 6, |draw| {
         let (at_ms, node) = moment(draw, scene);

@@ -1,5 +1,5 @@
-//! Plays: short fault scenarios that each target one replication rule. They refer to nodes relative to the leader at
-//! run time: the leader is first, and the others follow in ring order.
+//! Short fault scenarios ("plays") that each test one replication rule. They number the nodes relative to the leader at
+//! run time: the leader is first, and the other nodes follow in ring order.
 
 use sierradb_io::Prng;
 
@@ -16,13 +16,14 @@ const BEGINS_MS: (u64, u64) = (4_000, 5_500);
 /// Time within which a new leader is almost always elected.
 const ELECTED_MS: u64 = 2_500;
 
-/// When a paused leader resumes. By then all nodes have detected the link changes.
+/// How long a paused leader stays paused. This is long enough for all nodes to detect the scenario's network
+/// partitions.
 const WAKES_MS: u64 = 5_500;
 
 /// Duration of the longest scenario.
 pub const PLAY_MS: u64 = 8_000;
 
-/// A builder for the acts of a scenario.
+/// A builder for the fault schedule of a scenario.
 struct Script {
     begins_ms: u64,
     acts: Vec<Scheduled>,
@@ -37,14 +38,14 @@ impl Script {
         self.at(after_ms, Act::Part { node, peer, how, for_ms });
     }
 
-    /// Isolates the leader-relative node `part` from all others.
+    /// Schedules a network partition between node `part` (numbered relative to the leader) and all other nodes.
     fn isolate(&mut self, after_ms: u64, part: u8, nodes: u8, for_ms: u64) {
         for peer in (PARTS..PARTS + nodes).filter(|peer| *peer != part) {
             self.part(after_ms, part, peer, Parted::Both, for_ms);
         }
     }
 
-    /// Arms a power loss on `node` at `point`.
+    /// Schedules `node` to lose power when it reaches `point`.
     fn crash_at(&mut self, after_ms: u64, node: u8, point: Moment, down_ms: u64) {
         self.at(after_ms, Act::Crash { node, point, power: true, down_ms });
     }
@@ -96,7 +97,8 @@ pub fn rotten_play(draw: &mut Prng, nodes: u8, copies: u16) -> Vec<Scheduled> {
             script.at(alone_ms - 10, Act::Power { node: FIRST, down_ms: 1_000 });
             script.at(alone_ms + 200, rot(FIRST, 0));
         }
-        // A corrupt replica can only reach a leader that was deposed while paused.
+        // Pause the leader until it is deposed, then corrupt a follower and cut it off from the new leader, so that it
+        // asks the deposed leader for a repair.
         1 => {
             script.at(0, Act::Pause { node: FIRST, for_ms: WAKES_MS });
             script.part(0, SECOND, FIRST, Parted::Both, PLAY_MS);
@@ -137,7 +139,7 @@ fn stale_leader(script: &mut Script, nodes: u8, draw: &mut Prng) {
     }
 }
 
-/// A leader's heartbeats arrive, but its entries are delayed until appends time out. Those appends commit later.
+/// Delays the leader's log entries, but not its heartbeats, so that appends time out and then commit anyway.
 fn late_entries(script: &mut Script, nodes: u8, draw: &mut Prng) {
     let for_ms = draw.between(4_000, 6_000);
     for peer in PARTS + 1..PARTS + nodes {
@@ -145,8 +147,8 @@ fn late_entries(script: &mut Script, nodes: u8, draw: &mut Prng) {
     }
 }
 
-/// Delayed requests reach a leader after it has lost and regained leadership, and after the interim leader has answered
-/// their retries.
+/// Delays requests to the leader until it has lost and regained leadership. By the time they arrive, the interim leader
+/// has already answered their retries.
 fn late_letters(script: &mut Script) {
     script.part(0, THIRD, FIRST, Parted::LateRequests, 4_000);
     script.at(1_000, Act::HandOver { node: SECOND });
@@ -177,7 +179,8 @@ fn short_lives(script: &mut Script, nodes: u8, draw: &mut Prng) {
     }
 }
 
-/// An isolated leader truncates its uncommitted entries, and crashes soon after it starts to overwrite them.
+/// Isolates the leader so that it must later truncate its uncommitted entries, and crashes it soon after it starts to
+/// overwrite them.
 fn cut_back(script: &mut Script, nodes: u8, draw: &mut Prng) {
     let alone_ms = draw.between(1_200, 1_800);
     for peer in PARTS + 1..PARTS + nodes {
@@ -187,8 +190,8 @@ fn cut_back(script: &mut Script, nodes: u8, draw: &mut Prng) {
     script.at(1, Act::Crash { node: FIRST, point, power, down_ms: draw.between(1, 500) });
 }
 
-/// Restarting nodes fail to open or read some files, even ones they have just written, and are then asked to take over
-/// leadership.
+/// Generates a scenario in which a follower restarts, gets errors when it opens or reads index and segment files (even
+/// newly written files), and is then asked to take over leadership.
 pub fn unreadable(draw: &mut Prng) -> Vec<Scheduled> {
     let mut script = Script { begins_ms: BEGINS_MS.0, acts: Vec::new() };
     for at_ms in (0..PLAY_MS).step_by(2_000) {

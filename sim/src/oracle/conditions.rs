@@ -20,10 +20,10 @@ use crate::workload::judge::World;
 /// Nanoseconds in a millisecond.
 const MS: u64 = 1_000_000;
 
-/// The conditions of one submission.
+/// A submitted write and the conditions attached to it.
 #[derive(Debug, Clone)]
 pub struct Conditional {
-    /// The submission's id in the ledger.
+    /// The id of the submitted write in the `Ledger`.
     pub op: OpId,
     /// The submission's conditions.
     pub conditions: Vec<Condition>,
@@ -41,7 +41,7 @@ pub fn events_of(write: &EWrite, key: Uuid) -> Vec<(AppendEvent, Vec<Bytes>)> {
     stored.collect()
 }
 
-/// Converts an event of a request to the ledger's representation.
+/// Converts an event of an append request to a `Draft`, the form in which the checkers record submitted events.
 pub fn draft(event: &AppendEvent, tags: Vec<Bytes>) -> Draft {
     Draft {
         id: event.event_id.map_or(GENERATED_ID, |it| it.as_u128()),
@@ -74,7 +74,8 @@ fn stream_len(ghost: &Ghost, partition: u16, stream: &[u8], end: u64) -> u64 {
     ghost.ids_of(partition, Some(&Bytes::copy_from_slice(stream))).partition_point(is_before) as u64
 }
 
-/// Whether `condition` holds just before `first`, the first event of its write.
+/// Returns whether `condition` is satisfied by the events stored before `first`, the first event of the conditional
+/// write.
 fn holds(ghost: &Ghost, condition: &Condition, first: &Seen) -> bool {
     match condition {
         Condition::Stream { stream_id, expected: version } => expected(*version)
@@ -160,7 +161,7 @@ impl Conditional {
             return Ok(false);
         };
         drop(ghost);
-        // The rejection revealed the event to a client, so it must be committed.
+        // The error reply revealed this event to a client, so check that the event is committed.
         world.event(&Seen { timestamp_ns: event.timestamp_ns / MS * MS, ..event }).map(|_| true)
     }
 }

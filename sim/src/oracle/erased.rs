@@ -1,8 +1,8 @@
 //! P37: no file contains erased content, and the event `sierradb.erased` lists only erased events.
 //!
-//! The payload, the metadata and a tag of a removable event repeat an eight-byte marker word. Frame masks have a period
-//! of eight bytes too. So wherever 23 bytes of that content remain, two adjacent aligned `u64`s are equal, and one pass
-//! over a file finds every marker word under every mask.
+//! In an event that may be erased, the payload, the metadata and one tag repeat an eight-byte marker string (a "word").
+//! The masks that the store applies to frames also repeat every eight bytes. So wherever 23 bytes of such content
+//! remain, two adjacent aligned `u64`s are equal, and one pass over a file finds every marker under every mask.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -20,22 +20,25 @@ use crate::violation::{Checked, require};
 /// The name of the event that announces an erasure.
 pub const NOTICE: &str = "sierradb.erased";
 
-/// A set of marker words, each of which identifies one event's content.
+/// A set of eight-byte marker strings. Each is embedded in one event's content, so that files can be searched for that
+/// content.
 pub type Words = BTreeSet<String>;
 
-/// Returns the marker word of an event: `#` and the last seven hex digits of its id.
+/// Returns the marker string embedded in the content of event `id`: `#` followed by the last seven hex digits of the
+/// id.
 #[must_use]
 pub fn word_of(id: u128) -> String {
     format!("#{:07x}", id & 0xfff_ffff)
 }
 
-/// Returns the positions of the events that the tombstones among `notes` erase.
+/// Returns the positions of the events that are erased by the internal log records in `notes`.
 pub fn targets_of<'a>(notes: impl Iterator<Item = &'a Seen>) -> BTreeSet<Position> {
     let tombstones = notes.filter_map(removals::parse).filter(|it| it.effect == Effect::Erase);
     tombstones.flat_map(|it| it.targets).collect()
 }
 
-/// Returns the marker words of the events that are erased by tombstones in `events`.
+/// Returns the marker strings (see `word_of`) of the erased events in a log. `events` must include the log's erasure
+/// records.
 pub fn words_in<'a>(events: impl Iterator<Item = &'a Seen>) -> Words {
     let (notes, events): (Vec<_>, Vec<_>) = events.partition(|it| it.stream == "removals");
     let targets = targets_of(notes.into_iter());
@@ -117,10 +120,10 @@ pub fn listed(notice: &Seen) -> Vec<u128> {
     ids.map(|id| id.parse::<Uuid>().unwrap_or_default().as_u128()).collect()
 }
 
-/// Checks an erasure notice at its position in the log.
+/// Checks a `sierradb.erased` event against the erasures that precede it in the log.
 ///
 /// # Errors
-/// Fails if the notice lists anything but erased events of its partition key.
+/// Fails if `notice` lists anything but erased events that have the same partition key as `notice`.
 pub fn check_notice(ghost: &Ghost, notice: &Seen) -> Checked {
     let is_erased = |id: &u128| {
         ghost.events().get(id).is_some_and(|it| {
@@ -139,7 +142,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn marker_word_is_found_at_any_file_offset_and_under_any_frame_mask() {
+    fn search_finds_erased_content_at_any_file_offset_even_in_masked_frames() {
         let (word, other) = (word_of(0x123_4567), word_of(0x123_4568));
         for (offset, mask) in (0..8).flat_map(|offset| (0..8).map(move |mask| (offset, mask))) {
             let mut file = [vec![0; offset], word.repeat(3).into_bytes(), vec![0; 8]].concat();

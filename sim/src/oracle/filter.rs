@@ -34,7 +34,8 @@ pub struct Span {
     pub next: u64,
 }
 
-/// Whether an event has one of the names, one of the prefixes and all tags of a selector.
+/// Returns whether `event` matches `selector`: any of its event names, any of its stream prefixes, and all of its tags.
+/// An empty list matches everything.
 pub fn selects(selector: &Selector, event: &Seen) -> bool {
     let has_prefix = |prefix: &Bytes| event.stream.get(..prefix.len()) == Some(prefix);
     (selector.names.is_empty() || selector.names.contains(&event.name))
@@ -67,7 +68,7 @@ impl Wanted {
                 || self.passes(&event.clone().erased()))
     }
 
-    /// The sequences of the durable events in `span` that a read must return.
+    /// Returns the sequences of the durable events in `span` that the filtered read must return.
     pub fn sequences(&self, world: &World, span: Span) -> Vec<u64> {
         let ghost = world.ghost.borrow();
         let events = ghost.events_from(span.partition, span.start);
@@ -126,10 +127,11 @@ impl Wanted {
         })
     }
 
-    /// Checks the order of a page of an ordered read.
+    /// Checks the order of the events in one `EALL ORDERED` reply.
     ///
     /// # Errors
-    /// Fails if the page is unsorted, or omits an already observed match that sorts before its last event.
+    /// Fails if the reply is unsorted, or omits a matching event that a client has already seen and that sorts before
+    /// the reply's last event.
     pub fn check_order(&self, world: &World, spans: &[Span], events: &[Seen]) -> Checked {
         let (ghost, ledger) = (world.ghost.borrow(), world.ledger.borrow());
         let following = spans.iter().filter_map(|span| {

@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use crate::history::{Seen, StreamKey};
 use crate::violation::{Checked, Violation, require};
 
-/// Tracks the next sequences and versions while the independent reader scans the log.
+/// The next expected sequence of each partition and version of each stream, tracked while the simulator scans the log
+/// on disk.
 #[derive(Debug, Default)]
 pub struct Progress {
     sequences: BTreeMap<u16, u64>,

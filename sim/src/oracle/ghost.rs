@@ -1,5 +1,5 @@
-//! The ground truth: the log that the independent reader finds in the durable bytes of the simulated disks, regardless
-//! of what the store reports. An event must be in this log when it is acknowledged.
+//! The checkers' ground truth: the log as the simulator's own parser reads it from the durable bytes of the simulated
+//! disks, regardless of what the store reports. An event must already be in this log when its append is acknowledged.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -79,7 +79,7 @@ pub struct Ghost {
     events: BTreeMap<u128, Seen>,
     /// Event ids in log order, by partition and stream id. The key without a stream id covers the whole partition.
     ids: BTreeMap<(u16, Option<Bytes>), Vec<u128>>,
-    /// Server-generated event ids that are not yet in the ledger.
+    /// Server-generated event ids that were found on disk but not yet copied to the `Ledger` by `name_events`.
     generated: Vec<u128>,
     frames: Vec<FramePlace>,
     /// The end offset and length of the last frame with events, by bucket and segment.
@@ -91,9 +91,10 @@ pub struct Ghost {
     /// The frames read from each bucket. Only kept if frames can be rolled back.
     steps: BTreeMap<usize, Vec<Step>>,
     timeline: Timeline,
-    /// Internal log records (notes). They are in neither `events` nor `progress`.
+    /// The servers' internal log records (notes). They are kept apart from the client events in `events` and
+    /// `progress`.
     notes: Notes,
-    /// The erasures and trims among the notes.
+    /// The history of erasures and trims, built from the internal log records.
     pub removals: Removals,
     /// The ids of events that were already redacted on disk when first read. `events` stores them with their submitted
     /// content.
@@ -396,7 +397,7 @@ impl Ghost {
         self.readers.iter().map(|(_, reader)| reader.position().0).sum()
     }
 
-    /// The ids of the durable events of a partition, or of one stream in it, in order.
+    /// Returns the ids of the durable events of `partition` in log order, limited to `stream` if it is given.
     pub fn ids_of(&self, partition: u16, stream: Option<&Bytes>) -> &[u128] {
         self.ids.get(&(partition, stream.cloned())).map_or(&[], Vec::as_slice)
     }
@@ -479,7 +480,7 @@ impl Ghost {
         counts
     }
 
-    /// Returns the durable ends of all partitions and streams.
+    /// Returns the next sequence of each partition and the next version of each stream, according to the durable log.
     pub fn progress(&self) -> &Progress {
         &self.progress
     }
@@ -489,7 +490,7 @@ impl Ghost {
         self.readers.get(usize::from(bucket)).map(|(dir, _)| dir.as_path())
     }
 
-    /// Path of a segment file.
+    /// Returns the path of the segment file that contains the frame at `place`.
     pub fn segment_path(&self, place: &FramePlace) -> Option<PathBuf> {
         Some(self.bucket_dir(place.bucket)?.join(segment_name(place.segment)))
     }

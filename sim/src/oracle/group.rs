@@ -30,7 +30,7 @@ pub struct Batch {
     pub partition: u16,
     /// The delivery number.
     pub number: u64,
-    /// The sequence that acknowledges the whole batch.
+    /// The position that a worker sends in `EGROUP ACK` to acknowledge the whole batch.
     pub next: u64,
     /// The delivered events.
     pub events: Vec<Seen>,
@@ -49,7 +49,7 @@ struct Lease {
     was_ended: bool,
 }
 
-/// A `PARK` that was sent.
+/// An `EGROUP PARK` request that a worker has sent to suspend delivery of a stream.
 #[derive(Debug)]
 struct Park {
     stream: Stream,
@@ -58,7 +58,7 @@ struct Park {
     acknowledged_ms: Option<u64>,
 }
 
-/// The model of one group.
+/// The checker's model of one consumer group.
 #[derive(Debug, Default)]
 pub struct GroupModel {
     /// The group's filter.
@@ -70,21 +70,22 @@ pub struct GroupModel {
     /// The lowest and highest sequence at which the group may have started in each partition. The bounds differ for a
     /// group created with `FROM LATEST`.
     pub starts: BTreeMap<u16, (u64, u64)>,
-    /// The partition ends at the time when the group was known to exist. Retention must keep later events until the
-    /// group has processed them.
+    /// The end sequence of each partition when the consumer group was first known to exist. Retention must keep all
+    /// later events until the group has processed them.
     pub held_from: Option<BTreeMap<u16, u64>>,
-    /// The stream prefixes of the retention rules requested before `held_from` was recorded. Rules requested later must
-    /// also keep unprocessed events before `held_from`.
+    /// The stream prefixes of the retention rules that were requested before `held_from` was recorded. Only these rules
+    /// may have trimmed unprocessed events that precede `held_from`.
     pub earlier_rules: Vec<String>,
     /// For each event id, the number of requests that may have marked the event as done.
     done: BTreeMap<u128, u32>,
     /// For each event id, the number of the last delivery in which the event was certainly marked as done.
     acknowledged: BTreeMap<u128, u64>,
-    /// The version before which `RETRY … FROM` may have skipped events.
+    /// For each stream, the version before which `EGROUP RETRY … FROM` may have skipped events.
     skipped: BTreeMap<Stream, u64>,
     /// Leases by partition and delivery number.
     leases: BTreeMap<(u16, u64), Lease>,
-    /// `PARK` requests by era, partition and delivery number.
+    /// `EGROUP PARK` requests, keyed by the number of restores and recoveries so far, the partition and the delivery
+    /// number.
     parks: BTreeMap<(usize, u16, u64), Park>,
     /// The stream of each `RETRY`, and the time of its reply if it has succeeded.
     retries: Vec<(Option<Stream>, Option<u64>)>,
@@ -113,7 +114,8 @@ impl GroupModel {
         self.starts.values_mut().for_each(|(lowest, _)| *lowest = 0);
     }
 
-    /// Whether the group need not deliver an event any more.
+    /// Returns whether the consumer group is allowed not to deliver `event`, because it may have been processed,
+    /// skipped, filtered out or trimmed.
     pub fn may_be_done(&self, ghost: &Ghost, event: &Seen) -> bool {
         let has_earlier_rule =
             || self.earlier_rules.iter().any(|it| event.stream.starts_with(it.as_bytes()));
@@ -133,7 +135,7 @@ impl GroupModel {
         self.skipped.get(&stream_of(event)).is_some_and(|it| event.version < *it)
     }
 
-    /// Records that `consumer` is sending a `READ`, which may replace its deliveries.
+    /// Records that `consumer` is sending an `EGROUP READ`, which may end the leases of its earlier deliveries.
     pub fn reading(&mut self, consumer: &str) {
         for lease in self.leases.values_mut().filter(|it| it.consumer == consumer) {
             lease.left_ms.get_or_insert(now_ms());
@@ -186,7 +188,8 @@ impl GroupModel {
             format!("{}, but {:?} is not done", place(), pending.map(|it| it.sequence))
         })?;
 
-        // Within one epoch the server keeps its in-memory state, so it must not redeliver acknowledged events.
+        // The upper 32 bits of a delivery number are an epoch. Within one epoch the server keeps the group's in-memory
+        // state, so it must not redeliver acknowledged events.
         let done_in = self.acknowledged.get(&event.id);
         let is_repeated = done_in.is_some_and(|it| *it < number && it >> 32 == number >> 32);
         require(!is_repeated, "group", "repeated", || {
@@ -282,7 +285,8 @@ impl GroupModel {
         }
     }
 
-    /// The parks that were acknowledged before `ms` and that no `RETRY` can have released, with their delivery numbers.
+    /// Returns the `PARK` requests that must still be in effect, with their delivery numbers. These were acknowledged
+    /// before time `ms`, and no `RETRY` can have undone them.
     fn holding(&self, ms: u64) -> impl Iterator<Item = (u64, &Park)> {
         let may_be_released = |park: &Park| {
             self.retries.iter().any(|(stream, replied_ms)| {

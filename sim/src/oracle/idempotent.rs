@@ -4,8 +4,8 @@ use super::ledger::{Ledger, OpId};
 use crate::history::{Acked, Failure};
 use crate::violation::{Checked, require};
 
-/// Checks an acknowledgement before the ledger records it. `was_stored` is true if the submission was known to be
-/// stored when the attempt began.
+/// Checks that an acknowledgement correctly reports the append as new or as a duplicate. Call it before recording the
+/// acknowledgement in `ledger`. `was_stored` is true if the submission was known to be stored when the attempt began.
 ///
 /// # Errors
 /// Fails if a first attempt is reported as a duplicate, a stored submission is reported as new, or another event's id

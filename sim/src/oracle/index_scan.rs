@@ -1,4 +1,4 @@
-//! P15: lookups agree with a full scan by the independent reader.
+//! P15: the store's index lookups agree with a full scan of the log by the simulator's own parser.
 
 use super::ghost::Ghost;
 use crate::history::{Seen, StreamKey};

@@ -38,11 +38,11 @@ pub struct Op {
     pub submission: Rc<Submission>,
     /// The known outcome.
     pub fate: Fate,
-    /// Attempts so far.
+    /// Number of times that the transaction has been sent, including retries.
     pub attempts: u32,
     /// Number of attempts in flight.
     pub in_flight: u32,
-    /// The last boot in which an attempt ended with an unknown outcome.
+    /// The number of the most recent server boot during which an append attempt ended with an unknown outcome.
     pub unknown_in_boot: Option<u64>,
     /// Transaction id shown by reads.
     pub transaction_id: Option<u128>,
@@ -59,9 +59,9 @@ pub struct Op {
 pub struct EventPosition {
     /// Partition.
     pub partition: u16,
-    /// Sequence.
+    /// The event's sequence in its partition.
     pub sequence: u64,
-    /// Version.
+    /// The event's version in its stream.
     pub version: u64,
     /// The submission that contains the event.
     pub op: OpId,
@@ -187,7 +187,7 @@ impl Ledger {
         }
     }
 
-    /// Records the start of an attempt.
+    /// Records that a client is sending transaction `op`, for the first time or as a retry.
     pub fn begin(&mut self, op: OpId) {
         let op = self.op_mut(op);
         op.attempts += 1;
@@ -207,8 +207,9 @@ impl Ledger {
         }
     }
 
-    /// Records a rejected attempt. An unanswered attempt from the same boot may still be stored. An unanswered attempt
-    /// from an earlier boot is known to have failed if the store looked up the event ids before rejecting (`is_final`).
+    /// Records that an attempt to append `op` was rejected. If an earlier attempt got no reply, the outcome stays
+    /// unknown, unless that attempt was made before the current `boot` and the store looked up the event ids before
+    /// rejecting (`is_final`).
     pub fn refused(&mut self, op: OpId, boot: u64, is_final: bool) {
         let op = self.op_mut(op);
         op.in_flight = op.in_flight.saturating_sub(1);
@@ -279,7 +280,7 @@ impl Ledger {
         &self.ids
     }
 
-    /// Submissions that use this event id.
+    /// Returns each submitted transaction that uses event id `id`, with the event's index in that transaction.
     pub fn submissions_of(&self, id: u128) -> &[(OpId, usize)] {
         self.by_id.get(&id).map_or(&[], Vec::as_slice)
     }
@@ -309,12 +310,12 @@ impl Ledger {
         self.version_floors.get(stream).copied().unwrap_or(0)
     }
 
-    /// Returns each observed stream with its version floor.
+    /// Returns each stream that a client has observed, with the version below which all its events must be visible.
     pub fn streams(&self) -> impl Iterator<Item = (&StreamKey, u64)> {
         self.version_floors.iter().map(|(stream, floor)| (stream, *floor))
     }
 
-    /// Returns each observed partition with its sequence floor.
+    /// Returns each partition that a client has observed, with the sequence below which all its events must be visible.
     pub fn partitions(&self) -> impl Iterator<Item = (u16, u64)> + '_ {
         self.sequence_floors.iter().map(|(partition, floor)| (*partition, *floor))
     }

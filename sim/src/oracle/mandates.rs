@@ -1,5 +1,5 @@
-//! Checks that every event targeted by a removal note was named by a client request, and that no trim becomes final
-//! before its grace period ends.
+//! Checks that the log erases, trims or restores only events that a client request covered, and that no trim becomes
+//! irreversible before its grace period ends.
 //!
 //! Sending a request gives the servers a *mandate* to remove or restore events. The reply ends the mandate. Without a
 //! reply, or after an error that leaves the outcome unknown, the request may take effect at any later time.
@@ -25,34 +25,35 @@ pub enum Mandate {
     EraseStream(Bytes),
     /// Trimming a stream before a version.
     Trim(Bytes, u64),
-    /// Restoring the streams with this prefix.
+    /// Undoing the trims of the streams with this prefix.
     Undo(Bytes),
     /// Trimming according to a retention rule.
     Retain(RetentionRule),
 }
 
-/// The removals that clients have requested, and the removal notes already checked against those requests.
+/// The erasures and trims that clients have requested, and the ids of the log records already checked against those
+/// requests.
 #[derive(Debug, Default)]
 pub struct Mandates {
     open: Vec<Mandate>,
     ended: Vec<Mandate>,
     checked: BTreeSet<u128>,
-    /// The era and the time of the last check.
+    /// The number of database restores and recoveries, and the time in milliseconds, as of the last call to `check`.
     last: (usize, u64),
     /// For each event id, a lower bound on the time at which the event's last trim was committed.
     trimmed_ms: BTreeMap<u128, u64>,
-    /// The ids of events that were erased or irreversibly trimmed in any era.
+    /// The ids of all events that were ever erased or irreversibly trimmed, even before a database restore or recovery.
     expendable: BTreeSet<u128>,
 }
 
 impl Mandates {
-    /// Records a request before it is sent.
+    /// Records a request to erase, trim or restore events. Call it before sending the request.
     pub fn give(&mut self, mandate: Mandate) {
         self.open.push(mandate);
     }
 
-    /// Ends a mandate once its request has been answered. The caller must first check the removal notes that the
-    /// request wrote.
+    /// Records that a removal request was answered, so that it justifies no further removals. The caller must first run
+    /// `check` on the log records that the request wrote.
     pub fn end(&mut self, mandate: &Mandate) {
         if let Some(at) = self.open.iter().position(|it| it == mandate) {
             self.ended.push(self.open.remove(at));
@@ -82,7 +83,8 @@ impl Mandates {
             }
             _ => false,
         };
-        // A recovery may keep a note that was never committed, and a restore may bring back a deleted rule.
+        // Also consider answered requests, because a recovery may keep a removal record that was never committed, and a
+        // restore may bring back a deleted retention rule.
         let is_new_era = self.last.0 != stage.era();
         let is_revived =
             |it: &&Mandate| is_new_era || (stage.era() > 0 && matches!(it, Mandate::Retain(_)));
@@ -119,10 +121,10 @@ impl Mandates {
     }
 }
 
-/// Checks the newly durable removal notes against the clients' requests.
+/// Checks the log's new erasure and trim records against the clients' requests.
 ///
 /// # Errors
-/// Fails if no request justifies a note, or if an event is redacted in a log without a note that allows it.
+/// Fails if no request justifies a record, or if an event is redacted on disk without a record that allows it.
 pub fn check(stage: &Stage) -> Checked {
     stage.world.advance()?;
     let (ghost, mut mandates) = (stage.world.ghost.borrow(), stage.mandates.borrow_mut());

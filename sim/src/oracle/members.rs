@@ -1,4 +1,4 @@
-//! P22: checks each bucket's membership history, as the independent reader finds it on the disks.
+//! P22: checks each bucket's membership history, which the simulator reads directly from the disks.
 //!
 //! Machine `n` (zero-based) has node id `n + 1`. The lower 32 bits of a replica id are its node id.
 
@@ -26,10 +26,10 @@ pub struct Members {
     /// For each bucket, the index of the last entry of a restored or recovered log. Membership changes up to that index
     /// belong to the previous cluster.
     pub inherited: Vec<u64>,
-    /// A machine whose disk has lost data or was rolled back. The checks do not treat it as evidence.
+    /// A machine whose disk has lost data or was rolled back, so data that is missing there is not a violation.
     pub unsound: Option<usize>,
-    /// The replication factor, set only in fault-free runs. No change may then reduce a bucket's voters to fewer than
-    /// this.
+    /// The replication factor, set only in fault-free simulations. If it is set, no membership change may reduce a
+    /// bucket's voter count below it.
     pub undisturbed: Option<usize>,
 }
 
@@ -97,7 +97,8 @@ impl Members {
         Some(self.in_force(bucket, &disk.reader))
     }
 
-    /// The machine with the most up-to-date log of a bucket. By Raft's rules, that log has every committed entry.
+    /// Returns the machine with the most up-to-date log of `bucket`. Raft guarantees that this log has every committed
+    /// entry.
     pub fn most_advanced(&self, bucket: u16) -> Option<usize> {
         let disks = self.disks.iter().filter(|((_, it), _)| *it == bucket);
         let is_sound = |machine: usize| self.unsound != Some(machine);
@@ -148,7 +149,8 @@ impl Members {
         Ok(())
     }
 
-    /// Reads new frames. Returns each change not yet seen on any disk, paired with the preceding membership.
+    /// Reads the new frames of one replica's log. Returns each membership change not yet seen on any disk, paired with
+    /// the membership before it.
     fn read_on(
         &mut self,
         key: (usize, u16),

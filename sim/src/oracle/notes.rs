@@ -1,4 +1,5 @@
-//! P31: notes, the events that servers write for themselves, and the feature flags that must be enabled before them.
+//! P31: checks notes (internal log records that servers write), and that each feature flag is enabled before any record
+//! that depends on it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,13 +19,14 @@ use crate::spec::RunSpec;
 use crate::violation::{Checked, require};
 use crate::workload::stage::Stage;
 
-/// The partition key of the notes of bucket 0. The last two bytes are the bucket.
+/// The partition key of the internal log records of bucket 0. Other buckets put their number in the key's last two
+/// bytes.
 const FIRST_KEY: u128 = 0x6e6f_7465_7300_8000_8000_0000_0000_0000;
 
 /// The names of feature flags.
 pub type Flags = BTreeSet<String>;
 
-/// The notes in the durable logs.
+/// The internal log records (notes) found in the durable logs.
 #[derive(Debug, Default)]
 pub struct Notes {
     by_id: BTreeMap<u128, Seen>,
@@ -32,10 +34,10 @@ pub struct Notes {
 }
 
 impl Notes {
-    /// Checks and records the next note in the log of `bucket`.
+    /// Checks and stores the next internal log record of `bucket`.
     ///
     /// # Errors
-    /// Fails if the note is malformed or of an unknown kind, or skips a sequence or version.
+    /// Fails if the record is malformed or of an unknown kind, or skips a sequence or version.
     pub fn add(&mut self, bucket: u16, note: &Seen) -> Checked {
         let is_known = match (&*note.stream, &*note.name) {
             (b"ticks", b"tick" | b"barrier") => true,
@@ -72,31 +74,31 @@ impl Notes {
         self.progress.next(note)
     }
 
-    /// Forgets the rolled-back event `id` if it is a note. It must have been the last event of its log.
+    /// Forgets the rolled-back event `id` if it is an internal log record. It must have been the last event of its log.
     pub fn take_back(&mut self, id: u128) {
         if let Some(note) = self.by_id.remove(&id) {
             self.progress.take_back(&note);
         }
     }
 
-    /// All notes.
+    /// Returns all internal log records.
     pub fn iter(&self) -> impl Iterator<Item = &Seen> {
         self.by_id.values()
     }
 }
 
-/// Whether a note holds the definition or the progress of consumer groups.
+/// Returns whether an internal log record stores the definition or the progress of consumer groups.
 pub fn is_of_groups(note: &Seen) -> bool {
     matches!(&*note.stream, b"groups" | b"progress")
 }
 
-/// Whether a note erases, trims or restores events, or holds a retention rule.
+/// Returns whether an internal log record erases, trims or restores events, or stores retention rules.
 #[must_use]
 pub fn is_of_removals(note: &Seen) -> bool {
     matches!(&*note.stream, b"removals" | b"retention")
 }
 
-/// Returns the feature flags that the manifest must require if the logs contain `notes`.
+/// Returns the feature flags that the manifest must require if the logs contain the internal records `notes`.
 pub fn needed_flags<'a>(notes: impl Iterator<Item = &'a Seen>) -> Flags {
     let enabled = |note: &'a Seen| str::from_utf8(&note.name).ok()?.strip_prefix("enabled-");
     let names: BTreeSet<&str> =
@@ -112,11 +114,11 @@ pub fn required_flags(host: &SimHost, dir: impl AsRef<std::path::Path>) -> Flags
     names.unwrap_or_default().split_whitespace().map(str::to_owned).collect()
 }
 
-/// Checks that each member's manifest requires every feature flag that the stored notes depend on, and only flags that
-/// a request could have enabled.
+/// Checks that each member's manifest requires every feature flag that the stored internal log records depend on, and
+/// only flags that a request could have enabled.
 ///
-/// A node that has joined learns the flags from its first handshake. Until the cluster `is_settled`, such a node must
-/// have the flags only once it hosts a replica.
+/// A node that has joined learns the flags from its first handshake. So unless `is_settled` is true, such a node may
+/// lack the flags until it hosts a replica.
 ///
 /// # Errors
 /// Fails if a manifest lacks a flag, or has a flag that nothing could have enabled.
@@ -163,8 +165,8 @@ pub fn check_manifests(stage: &Stage, is_settled: bool) -> Checked {
     Ok(())
 }
 
-/// Returns whether shared users may have been enabled, either at a new cluster's first start or by a client role. A new
-/// single-node server enables them only if it has users.
+/// Returns whether cluster-wide sharing of ACL users may have been enabled, either by a new cluster's first start or by
+/// a simulated client's `ACL SHARE`.
 fn may_share_users(spec: &RunSpec, machine: &Machine) -> bool {
     let sends_share =
         spec.roles.iter().any(|role| matches!(role, Role::Commands(_) | Role::Sharing(_)));

@@ -1,9 +1,10 @@
-//! P30: ordered reads return the events by append time, partition and sequence, and nothing ever appears before an event
-//! that was returned.
+//! P30: `EALL ORDERED` sorts events by append time, partition and sequence, and no event is later inserted before an
+//! event that it has returned.
 //!
-//! The append times come from the independent reader. Each page must be sorted, and it makes a claim about the future: in
-//! every partition, the event at its cursor comes after its last event. A claim is checked as soon as a client has seen that
-//! event. Together this makes all replays prefixes of one sequence, whatever their nodes and page sizes.
+//! The append times are read directly from the disks. Each reply must be sorted. A reply also implies a *claim*: in
+//! every partition, the next event after the reply's cursor sorts after the reply's last event. A claim is checked as
+//! soon as a client has seen that next event. Together these checks show that all readers see prefixes of one sequence,
+//! whatever their nodes and page sizes.
 
 use std::collections::BTreeMap;
 
@@ -16,10 +17,11 @@ use crate::violation::{Checked, require};
 /// An event's sort key in ordered reads: its append time, partition and sequence.
 type Key = (u64, u16, u64);
 
-/// The observations from the ordered reads of one era.
+/// The ordering constraints collected from `EALL ORDERED` replies since the last database restore or recovery.
 #[derive(Debug, Default)]
 pub struct Order {
-    /// Maps a partition and sequence to the last returned event that must sort before the event at that position.
+    /// For each `(partition, sequence)` at which a reply's cursor pointed, the highest sort key already returned. The
+    /// event at that position must have a higher key.
     claims: BTreeMap<(u16, u64), Key>,
     /// Whether an ordered read has succeeded in a cluster.
     pub is_enabled: bool,
@@ -31,11 +33,11 @@ pub(super) fn key(ghost: &Ghost, event: &Seen) -> Key {
 }
 
 impl Order {
-    /// Checks and records a page of an ordered read. `next` holds the cursor's sequence for each partition. `ghost`
-    /// must already contain the page's events.
+    /// Checks and records one `EALL ORDERED` reply. `next` is the reply's cursor, with one sequence per partition.
+    /// `ghost`, the copy of the durable log, must already contain `events`.
     ///
     /// # Errors
-    /// Fails if the page is not sorted.
+    /// Fails if the events are not sorted.
     pub fn add_page(&mut self, ghost: &Ghost, events: &[Seen], next: &[u64]) -> Checked {
         let keys: Vec<Key> = events.iter().map(|event| key(ghost, event)).collect();
         let inverted = keys.windows(2).find(|pair| pair.first() >= pair.last());
@@ -50,10 +52,11 @@ impl Order {
         Ok(())
     }
 
-    /// Checks the recorded ordering claims against the events that clients have seen so far.
+    /// Checks that the events at the cursor of each recorded reply sort after that reply's last event. Events that no
+    /// client has seen yet are checked by a later call.
     ///
     /// # Errors
-    /// Fails if a page skipped an event that sorts before one it returned.
+    /// Fails if a reply skipped an event that sorts before an event that it returned.
     pub fn check_claims(&mut self, ghost: &Ghost, ledger: &Ledger) -> Checked {
         let mut result = Ok(());
         self.claims.retain(|&(partition, sequence), returned| {
@@ -74,11 +77,12 @@ let id = ledger.at_sequence(partition, sequence);
     }
 }
 
-/// Checks that every bucket's log forces future leaders to assign times after the `returned` event. This detects a
-/// missing tick without needing a leader change and a slow clock.
+/// Checks that every bucket's newest log entry is recent enough to force future leaders to assign append times after
+/// the `returned` event. This detects a missing tick (a record that only advances a log's time) without needing a
+/// leader change and a slow clock.
 ///
 /// # Errors
-/// Fails if the newest entry of a bucket is more than one lease older than the event.
+/// Fails if the newest entry of a bucket is more than `LEASE_NS` older than the event.
 pub fn check_leases(ghost: &Ghost, buckets: u16, returned: &Seen) -> Checked {
     let (time_ns, ..) = key(ghost, returned);
     (0..buckets).try_for_each(|bucket| {

@@ -43,10 +43,10 @@ impl Poison {
     }
 }
 
-/// Checks a new append that `bucket` has stored.
+/// Checks that `bucket` was allowed to store a new append.
 ///
 /// # Errors
-/// Fails if the bucket was already poisoned when the attempt began.
+/// Fails if a write or sync of one of the bucket's segments had already failed when the append began (`was_poisoned`).
 pub fn stored(bucket: u16, was_poisoned: bool) -> Checked {
     require(!was_poisoned, "poison", "acknowledged", || {
         format!("bucket {bucket} stored an append that began after its segment had failed")

@@ -14,11 +14,12 @@ pub type Stored = BTreeMap<(u16, u64), u128>;
 /// An event: segment and offset of its frame, its partition and sequence, and its id.
 type Placed = ((u64, u64), (u16, u64), u128);
 
-/// Number of frames that a search starts before the previous match, because replies do not arrive in log order.
+/// A log search starts this many frames before the event that the previous search found, because acknowledgements do
+/// not arrive in log order.
 const STEPS_BACK: usize = 8;
 
-/// A saved reader near the last match in each log, by machine and bucket. A search can safely resume there, because
-/// each frame holds its predecessor's checksum.
+/// For each machine and bucket, a log reader positioned shortly before the last event found. The next search can safely
+/// resume there, because each frame contains its predecessor's checksum.
 pub type Bookmarks = BTreeMap<(usize, u16), LogReader>;
 
 /// The logs of all machines.
@@ -90,7 +91,8 @@ impl<'a> Logs<'a> {
         let buckets = u16::try_from(self.holders.len()).unwrap_or(u16::MAX).max(1);
         let bucket = place.0 % buckets;
         let count = self.holders(bucket).count();
-        // Search from the bookmarks first, which usually finds a majority.
+        // Search from the saved reader positions first, which usually finds the event on a majority without rereading
+        // whole logs.
         let mut holders = self.count_disks_with(place, id, bucket, marks);
         if 2 * holders <= count {
             marks.clear();

@@ -1,8 +1,9 @@
-//! The history of erasures and trims, from the notes that the independent reader finds.
+//! The history of erasures and trims, built from the removal records (notes) in the durable logs.
 //!
-//! The state of an event depends only on how many removal notes of its bucket are applied. A read may show any state from
-//! the [`Floors`] of its start up to the end of the durable log. [`super::mandates`] checks that a request explains every
-//! target of every note, so other checkers can accept exactly the gaps and the erased events that this history allows.
+//! The state of an event depends only on how many removal records of its bucket are applied. A read must reflect at
+//! least the record counts that applied when it started ([`Floors`]), and may reflect any later durable records.
+//! [`super::mandates`] checks that a client requested every removal, so other checkers can accept exactly the gaps and
+//! the erased events that this history allows.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,10 +20,10 @@ pub const RETAINED: &str = "gone/aged/";
 /// A partition and a sequence.
 pub type Position = (u16, u64);
 
-/// For each bucket, the number of removal notes that a read must have applied.
+/// For each bucket, the minimum number of erasure and trim records that a read must reflect.
 pub type Floors = BTreeMap<u16, u64>;
 
-/// The effect of a removal note on its target events.
+/// The effect that a log record of the `removals` stream has on its target events.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Effect {
     /// Erases the content of the targets.
@@ -31,52 +32,53 @@ pub enum Effect {
     Trim,
     /// Makes trimmed targets visible again.
     Restore,
-    /// Records elapsed time. The targets are the events whose trims become final.
+    /// Counts elapsed time towards the grace period of trims. The targets are the events whose trims can no longer be
+    /// undone as a result.
     Elapse {
-        /// The time that has passed.
+        /// The time to count towards the grace period, in milliseconds.
         ms: u64,
-        /// The grace period.
+        /// How long a trim can be undone, in milliseconds.
         grace_ms: u64,
     },
 }
 
-/// A note of the stream `removals`.
+/// A parsed internal log record of the `removals` stream, which records erasures and trims.
 #[derive(Debug, Clone)]
 pub struct Note {
-    /// The note's event id.
+    /// The event id of this log record.
     pub id: u128,
-    /// The effect on the targets.
+    /// The record's effect on the events in `targets`.
     pub effect: Effect,
     /// The affected events.
     pub targets: Vec<Position>,
 }
 
-/// An event's erasure and trim state after a given number of removal notes have been applied.
+/// An event's erasure and trim state at one point in its bucket's log.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct EventState {
     /// Whether the event's content is erased.
     pub is_erased: bool,
-    /// The version of the note that trimmed the event.
+    /// If the event is trimmed, the version of the trim record in the `removals` stream.
     pub trimmed_by: Option<u64>,
     /// Whether the trim can no longer be undone.
     pub is_final: bool,
 }
 
-/// The removal notes of one era.
+/// The history of erasures and trims in the current logs. It is rebuilt after a database restore or recovery.
 #[derive(Debug, Default)]
 pub struct Removals {
     buckets: u16,
     notes: BTreeMap<u16, Vec<Note>>,
-    /// The state history of each event. Each state is paired with the number of applied notes from which it is in
-    /// effect.
+    /// The successive states of each event, as `(n, state)`. The state takes effect once the bucket's first `n` removal
+    /// records are applied.
     histories: BTreeMap<Position, Vec<(u64, EventState)>>,
-    /// The events that were already redacted on disk when this era began. A restore or recovery may have lost the notes
-    /// that removed them.
+    /// The events that were already redacted on disk after the last database restore or recovery, which may have lost
+    /// the log records that removed them.
     pub inherited: BTreeSet<Position>,
-    /// For each bucket, the number of removal notes whose requests have been acknowledged.
+    /// For each bucket, the number of erasure and trim records whose requests have been acknowledged.
     pub acknowledged: Floors,
-    /// The default note counts that a read must reflect, for readers that do not record their own. Raised once, before
-    /// the final audit.
+    /// For each bucket, the number of removal records that a read must reflect if the read's start time is unknown.
+    /// Raised once, before the final audit.
     pub settled: Floors,
 }
 
@@ -88,16 +90,16 @@ pub struct Window<'a> {
 }
 
 impl Removals {
-    /// An empty history.
+    /// Creates an empty history of erasures and trims.
     #[must_use]
     pub fn new(buckets: u16) -> Self {
         Self { buckets, ..Self::default() }
     }
 
-    /// Records the next removal note of a bucket.
+    /// Applies the next erasure or trim record from the log of `bucket`.
     ///
     /// # Errors
-    /// Fails if the note is malformed, or restores an event whose trim is final.
+    /// Fails if the record is malformed, or restores an event whose trim can no longer be undone.
     pub fn add(&mut self, bucket: u16, stored: &Seen) -> Checked {
         let invalid =
             || Violation::new("notes", "invalid", format!("bucket {bucket} has {stored:?}"));
@@ -123,14 +125,14 @@ impl Removals {
         Ok(())
     }
 
-    /// Adds a note without targets, which only a repair may write.
+    /// Adds a removal record that affects no events. Only a log repair may write such a record.
     pub fn add_blank(&mut self, bucket: u16, id: u128) {
         let note = Note { id, effect: Effect::Restore, targets: Vec::new() };
         self.notes.entry(bucket).or_default().push(note);
     }
 
-    /// Returns the events whose trims become final with the next `elapsed` note. A trim's grace period starts at the
-    /// first `elapsed` note after the trim.
+    /// Returns the events whose trims become irreversible with the next `elapsed` log record. A trim's grace period
+    /// starts at the first `elapsed` record after the trim.
     fn expiring(&self, bucket: u16, mut elapsed_ms: u64, grace_ms: u64) -> Vec<Position> {
         let (mut age_ms, mut found) = (0, Vec::new());
         for (version, note) in
@@ -147,7 +149,7 @@ impl Removals {
         found
     }
 
-    /// Forgets the rolled-back event `id` if it is the last removal note of `bucket`.
+    /// Undoes the last removal record of `bucket` if its id is `id`. Called when that id is rolled back from the log.
     pub fn take_back(&mut self, bucket: u16, id: u128) {
         let note = self.notes.entry(bucket).or_default().pop_if(|it| it.id == id);
         for position in note.into_iter().flat_map(|it| it.targets) {
@@ -155,12 +157,12 @@ impl Removals {
         }
     }
 
-    /// All notes, in order within each bucket.
+    /// Returns all erasure and trim records, in log order within each bucket.
     pub fn notes(&self) -> impl Iterator<Item = &Note> {
         self.notes.values().flatten()
     }
 
-    /// The number of durable notes in each bucket.
+    /// Returns the number of durable erasure and trim records in each bucket.
     #[must_use]
     pub fn counts(&self) -> Floors {
         self.notes.iter().map(|(bucket, notes)| (*bucket, notes.len() as u64)).collect()
@@ -174,14 +176,15 @@ impl Removals {
             || self.inherited.range(all).next().is_some()
     }
 
-    /// The state of an event after the first `notes` notes of its bucket.
+    /// Returns the state of the event at `position` after applying the first `notes` removal records of its bucket.
     #[must_use]
     pub fn state(&self, position: Position, notes: u64) -> EventState {
         let mut history = self.histories.get(&position).into_iter().flatten();
         history.rfind(|it| it.0 <= notes).map(|it| it.1).unwrap_or_default()
     }
 
-    /// Returns the removal states that a read may observe if it must reflect at least the notes counted in `floors`.
+    /// Returns the erasure and trim states that a read may observe, given that it must reflect at least
+    /// `floors[bucket]` removal records of each bucket.
     #[must_use]
     pub fn since<'a>(&'a self, floors: &'a Floors) -> Window<'a> {
         Window { removals: self, floors }
@@ -210,13 +213,13 @@ impl Window<'_> {
         holds(self.removals.state(position, floor)) || history.any(|it| it.0 > floor && holds(it.1))
     }
 
-    /// Whether a read may skip an event.
+    /// Returns whether a read may skip the event at `position` as trimmed.
     #[must_use]
     pub fn may_hide(self, position: Position) -> bool {
         self.allows(position, EventState::is_trimmed)
     }
 
-    /// Whether a read may return an event.
+    /// Returns whether a read may observe the event at `position` as not trimmed, and so return it.
     #[must_use]
     pub fn may_show(self, position: Position) -> bool {
         self.allows(position, |it| !it.is_trimmed())
@@ -257,7 +260,7 @@ impl Window<'_> {
     }
 }
 
-/// Parses a removal note. Returns `None` if `note` is malformed or not in the `removals` stream.
+/// Parses an erasure or trim record. Returns `None` if `note` is malformed or not in the `removals` stream.
 #[must_use]
 pub fn parse(note: &Seen) -> Option<Note> {
     let mut rest = &*note.payload;

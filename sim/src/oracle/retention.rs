@@ -14,7 +14,7 @@ pub(super) fn slack_ms(stage: &Stage) -> u64 {
     now_ms() / 1_000 + 2 * stage.fleet.spec.settings.tick_ms + 2
 }
 
-/// Whether `rule` allows a note to trim an event.
+/// Returns whether the retention `rule` justifies the log record `note` trimming `event`.
 pub(super) fn may_trim(
     stage: &Stage,
     ghost: &Ghost,
@@ -43,7 +43,8 @@ pub fn content_bytes(event: &Seen) -> u64 {
     (event.payload.len() + event.metadata.len()) as u64
 }
 
-/// The latest wall-clock time that a majority of any bucket's voters can have reached.
+/// Returns the latest wall-clock time that a majority of any bucket's voters can have reached, allowing for injected
+/// clock jumps.
 fn latest_time_ms(stage: &Stage) -> u64 {
     let (fleet, now_ms) = (&stage.fleet, now_ms());
     let mut jumps = vec![0; fleet.machines.len()];

@@ -32,18 +32,18 @@ use self::passwords::PASSWORDS;
 pub use self::pattern::Access;
 use self::user::User;
 
-/// The limited users that all roles may log in as.
+/// Names of the users with restricted permissions that any simulated client may log in as.
 pub const SHARED_USERS: [&str; 2] = ["ann", "bob"];
 
-/// The users of all machines.
+/// The checker's model of the ACL users on all machines.
 #[derive(Debug, Default)]
 pub struct Rights {
-    /// The model of each machine's users, or `None` if the simulation has no `users` role.
+    /// The model of each machine's ACL users, or `None` if the simulation does not run `Role::Users`.
     model: RefCell<Option<Model>>,
 }
 
 impl Rights {
-    /// The limited users that may exist on `machine`, each with a password to try.
+    /// Returns each name in `SHARED_USERS` with a password to try on `machine`. The users may not exist there.
     pub fn logins(&self, machine: usize) -> Vec<(String, String)> {
         let Some(latest) = self.read(machine, Server::latest) else { return Vec::new() };
         let login = |name: &str| {
@@ -55,7 +55,8 @@ impl Rights {
         SHARED_USERS.map(login).into()
     }
 
-    /// Whether `user` may have changed on `machine` since `since_ms`, which explains a closed connection or an ended subscription.
+    /// Returns whether the definition of `user` may have changed on `machine` since `since_ms`. Such a change allows
+    /// the server to close the user's connections or end its subscriptions.
     pub fn has_changed(&self, machine: usize, user: &str, since_ms: u64) -> bool {
         self.model.borrow().is_some()
             && self.constant(machine, user, since_ms, User::clone).is_none()
@@ -76,7 +77,8 @@ impl Rights {
         self.constant(machine, user, since_ms, |user| user.may(Access::Read, stream))
     }
 
-    /// The [readable prefixes](User::read_prefixes) of a user, if they have certainly not changed since `since_ms`.
+    /// Returns the [stream prefixes that `user` may read](User::read_prefixes), or `None` if they may have changed
+    /// since `since_ms`.
     pub fn read_prefixes(
         &self,
         machine: usize,

@@ -1,4 +1,4 @@
-//! P36: the model of the users that all nodes share.
+//! P36: the model of the ACL users that all nodes share.
 //!
 //! Every change either deletes a user or gives the user a unique key pattern, called the change's *grant*. The grants
 //! in a node's `ACL LIST` therefore reveal which changes the node has applied. Such a [`View`] must result from a
@@ -6,7 +6,7 @@
 //! The view must also include the changes that the node is required to have applied by now. A change without a reply
 //! may take effect at any later time, or never.
 //!
-//! [`stored`] reads the same users from the notes and from a node's local copy.
+//! [`stored`] reads the same users from the internal log records and from a node's users file.
 
 pub mod stored;
 
@@ -17,22 +17,23 @@ use crate::violation::{Checked, require};
 /// The names of the users that the model tracks.
 pub const USERS: [&str; 4] = ["team0", "team1", "temp0", "temp1"];
 
-/// The prefix of a grant pattern. The grant's number follows it.
+/// Prefix of the `~grant-N` key patterns. Each simulated change adds such a pattern to a user, with a unique `N` that
+/// identifies the change.
 pub const GRANT: &str = "~grant-";
 
 /// The numbers in a user's `~grant-N` patterns. An empty set means that the user does not exist.
 pub type Grants = BTreeSet<u64>;
 
-/// The tracked users and their grants, as found on a node, in a users file or in the log.
+/// The tracked users and their `~grant-N` patterns, as found on a node, in a users file or in the log.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct View(BTreeMap<String, Grants>);
 
 /// The effect of a change on its user.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Effect {
-    /// Adds a grant, and creates the user if necessary.
+    /// Adds the key pattern `~grant-N` with this number, and creates the user if necessary.
     Add(u64),
-    /// Replaces all grants. An empty set deletes the user.
+    /// Replaces all of the user's `~grant-N` patterns. An empty set deletes the user.
     Replace(Grants),
 }
 
@@ -43,7 +44,8 @@ pub struct Change {
     pub user: &'static str,
     /// The effect on the user.
     pub effect: Effect,
-    /// The server that received the change, or `None` for the initial users of an era.
+    /// The server that received the change, or `None` if this entry only records the user's state when the history
+    /// began.
     pub via: Option<Via>,
     /// When the change was sent.
     pub sent_ms: u64,
@@ -56,13 +58,13 @@ pub struct Change {
 pub struct Via {
     /// The machine number.
     pub machine: usize,
-    /// How often the disk of that machine had been replaced.
+    /// How many times the machine's disk had been replaced before this boot.
     pub disk: u32,
-    /// How often that machine had started.
+    /// The machine's boot count.
     pub boot: u64,
 }
 
-/// The changes to shared users in the current era, keyed by change number.
+/// The changes to shared users since the last database restore or recovery, keyed by change number.
 #[derive(Debug, Default)]
 pub struct History {
     changes: BTreeMap<u64, Change>,
@@ -101,7 +103,7 @@ impl Change {
 }
 
 impl History {
-    /// Forgets all changes. From `since_ms` on, the database has the users of `view`.
+    /// Restarts the history: forgets all changes, and records `view` as the database's users from `since_ms` on.
     pub fn begin(&mut self, view: &View, since_ms: u64) {
         self.changes.clear();
         for user in USERS {
@@ -110,17 +112,18 @@ impl History {
         }
     }
 
-    /// Forgets all changes. No view is checked until [`History::begin`].
+    /// Forgets all changes, so that `check` accepts any users until the next [`History::begin`].
     pub fn clear(&mut self) {
         self.changes.clear();
     }
 
-    /// Returns whether the initial users of the current era have been recorded.
+    /// Returns whether `begin` has recorded the initial users since the history was last cleared.
     pub fn has_begun(&self) -> bool {
         !self.changes.is_empty()
     }
 
-    /// Records a change that is about to be sent. Returns the change's number, which is also its grant number.
+    /// Records a change that is about to be sent. Returns the change's number, which is also the `N` in its `~grant-N`
+    /// pattern.
     pub fn add(&mut self, change: impl FnOnce(u64) -> Change) -> u64 {
         self.next += 1;
         self.changes.insert(self.next, change(self.next));
@@ -215,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn checker_accepts_a_missing_concurrent_user_change_only_until_it_is_due() {
+    fn checker_lets_a_node_lack_a_concurrent_acl_change_only_until_its_deadline() {
         let changes = [(Effect::Add(1), 10, Some(20)), (Effect::Add(2), 10, Some(30))];
         assert_eq!(judge(&changes, "user temp0 off ~grant-2", 0), None);
         assert_eq!(judge(&changes, "user temp0 off ~grant-2", 30).unwrap(), "sharing/lost");

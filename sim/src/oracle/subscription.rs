@@ -14,7 +14,7 @@ pub enum Source {
     Partition(u16),
 }
 
-/// The range of valid start positions for a source that is subscribed from its current end.
+/// The range of valid start positions for a subscription that asks only for new events of a stream or partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Latest {
     /// The source's end as clients had observed it when the subscription was requested. No earlier event may be
@@ -27,7 +27,7 @@ pub struct Latest {
 /// The model of one subscription, kept across reconnections.
 #[derive(Debug, Default)]
 pub struct Subscription {
-    /// The next position of each source, where it is known.
+    /// The next expected position in each subscribed stream or partition, if known.
     next: BTreeMap<Source, u64>,
     /// The valid start ranges of the sources whose position is not known yet.
     latest: BTreeMap<Source, Latest>,
@@ -45,12 +45,12 @@ impl Subscription {
         Self { window, ..Self::default() }
     }
 
-    /// Sets the start position of a source.
+    /// Records that the subscription to `source` starts at `position`.
     pub fn begins(&mut self, source: Source, position: u64) {
         self.next.insert(source, position);
     }
 
-    /// Records that a source starts after its last event.
+    /// Records that the subscription to `source` asks only for new events, and must start within the bounds `latest`.
     pub fn begins_latest(&mut self, source: Source, latest: Latest) {
         self.latest.insert(source, latest);
     }
@@ -69,7 +69,7 @@ impl Subscription {
         self.next.get(source).copied()
     }
 
-    /// Sources whose position is known.
+    /// Returns the next expected position of each subscribed stream or partition for which it is known.
     pub fn positions(&self) -> impl Iterator<Item = (&Source, u64)> {
         self.next.iter().map(|(source, next)| (source, *next))
     }
@@ -86,7 +86,7 @@ impl Subscription {
         is_new
     }
 
-    /// Cursor of the last frame; `None` before the first.
+    /// Returns the cursor of the last event pushed on this connection, or `None` if no event has been pushed yet.
     pub fn last_cursor(&self) -> Option<u64> {
         self.cursor.checked_sub(1)
     }
@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn subscription_from_latest_must_start_within_its_bounds() {
+    fn from_latest_must_start_between_the_log_ends_at_request_and_at_confirmation() {
         for (position, is_right) in [(2, false), (3, true), (5, true), (6, false)] {
             let mut subscription = Subscription::new(None);
             let latest = Latest { floor: 3, ceiling: 5 };

@@ -11,7 +11,8 @@ use crate::reader::StoredFrame;
 use crate::violation::{Checked, require};
 use crate::workload::stage::{Stage, now_ms};
 
-/// How far past its newest log entry a leader may declare the order final for ordered reads.
+/// The length of a leader's time lease. For `EALL ORDERED`, a leader may promise that no new event will get an append
+/// time up to this far past its newest log entry.
 pub const LEASE_NS: u64 = 1_000_000_000;
 
 const NANOS_PER_MILLI: u64 = 1_000_000;
@@ -19,9 +20,9 @@ const NANOS_PER_MILLI: u64 = 1_000_000;
 /// The target of a search by time.
 #[derive(Debug, Clone)]
 pub enum Searched {
-    /// A stream, by version.
+    /// A stream. The search returns a stream version.
     Stream(StreamKey),
-    /// A partition, by sequence.
+    /// A partition. The search returns a partition sequence.
     Partition(u16),
 }
 
@@ -49,7 +50,8 @@ impl Searched {
 struct Stamp {
     term: u64,
     time_ns: u64,
-    /// Whether the transaction is a note that is only written for ordered reads.
+    /// Whether the transaction is a `tick` or `enabled-order` log record, which servers write only to support `EALL
+    /// ORDERED`.
     is_of_order: bool,
 }
 
@@ -64,7 +66,8 @@ impl Timeline {
     /// Adds the next transaction in the log of `bucket`.
     ///
     /// # Errors
-    /// Fails if the append time does not increase, or if a new leader uses a time within its predecessor's lease.
+    /// Fails if the append time does not increase, or if ordered reads are enabled and a new leader uses a time within
+    /// `LEASE_NS` of the previous leader's last transaction.
     pub fn add(&mut self, bucket: u16, frame: &StoredFrame) -> Checked {
         let (log, time_ns) = (self.logs.entry(bucket).or_default(), frame.append_time_ns);
         if let Some(last) = log.last() {
@@ -75,7 +78,8 @@ impl Timeline {
                 )
             };
             require(time_ns > last.time_ns, "times", "fell", detail)?;
-            // A `tick` or `enabled-order` note proves that all nodes had enabled ordered reads before this term.
+            // A new leader must skip `LEASE_NS` only if ordered reads were enabled on all nodes before its term. An
+            // earlier `tick` or `enabled-order` log record proves that they were.
             let has_lease = frame.term > last.term && log.iter().any(|it| it.is_of_order);
             let is_after_lease = !has_lease || time_ns > last.time_ns + LEASE_NS;
             require(is_after_lease, "order", "lease-ignored", detail)?;
@@ -116,16 +120,17 @@ pub fn given(append_time_ns: u64, seen: &Seen) -> Checked {
     })
 }
 
-/// Checks the time of an append that was sent at `sent_ms` and is acknowledged now. It may be ahead of the fastest wall
-/// clock by at most one lease per leader so far. On a single server, it must not be behind the wall clock.
+/// Checks `time_ns`, the append time of a request that was sent at `sent_ms` and is acknowledged now. It may be ahead
+/// of the fastest wall clock by at most `LEASE_NS` for each leader elected so far. On a single server, it must not be
+/// behind the wall clock.
 ///
 /// # Errors
-/// Fails if the run's clock faults cannot explain the time.
+/// Fails if the injected clock faults cannot explain the time.
 pub fn near_wall_clock(stage: &Stage, sent_ms: u64, time_ns: u64) -> Checked {
     let (first, now_ms) = (stage.fleet.machine(0), now_ms());
     let clock = &first.host.config().clock;
     let start_ms = i128::from(clock.epoch_ms) + i128::from(clock.offset_ms);
-    // Clocks drift by less than a thousandth.
+    // Allow for clock drift, which is below 0.1 %, and for the length of a simulation step.
     let slack_ms = i128::from(now_ms / 1_000 + 2 * stage.fleet.spec.settings.tick_ms + 2);
     let mut least = start_ms + i128::from(sent_ms) - slack_ms;
     let mut most = start_ms + i128::from(now_ms) + slack_ms;
@@ -141,8 +146,8 @@ pub fn near_wall_clock(stage: &Stage, sent_ms: u64, time_ns: u64) -> Checked {
         least = 0; // a batch of forwarded appends has the arrival time of its first one
         most += i128::from(stage.world.ghost.borrow().terms() * (LEASE_NS / NANOS_PER_MILLI));
     }
-    // A restored log may lack the terms of some leaders that advanced the append time by a lease, so the upper bound
-    // applies only in the first era.
+    // Skip the upper bound after a restore or recovery. The bound allows one `LEASE_NS` per Raft term, and a restored
+    // log may not show all earlier terms.
     let time_ms = i128::from(time_ns / NANOS_PER_MILLI);
     require(least <= time_ms && (time_ms <= most || stage.era() > 0), "times", "far-off", || {
         format!("an append has the time {time_ms} ms; the clocks explain {least} to {most}")

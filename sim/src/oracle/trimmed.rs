@@ -14,7 +14,7 @@ use crate::violation::{Checked, Violation, require};
 pub struct Read<'a> {
     /// The durable log.
     pub ghost: &'a Ghost,
-    /// For each bucket, the number of removal notes acknowledged before the read began.
+    /// For each bucket, the number of erasure and trim records that were acknowledged before the read began.
     pub floors: &'a Floors,
     /// The partition.
     pub partition: u16,

@@ -1,17 +1,17 @@
 //! P5: expected versions are linearizable, and a rejection reports only committed versions.
 //!
-//! The state of a stream is one number that only grows. So the replies are linearizable if and only if each is at least
-//! as high as every reply received before its request was sent, which the ledger's floors track. No search for a
-//! linearization is needed.
+//! The state of a stream is its version, which only grows. So the replies are linearizable if and only if each reports
+//! a version at least as high as every reply received before its request was sent. The `Ledger` tracks that lower
+//! bound, so no search for a linearization is needed.
 
 use super::ghost::Ghost;
 use crate::history::StreamKey;
 use crate::violation::{Checked, require};
 
-/// Checks a rejection that reported `next` events in the stream.
+/// Checks a `WRONGVER` rejection which reported that `stream` has `next` events.
 ///
 /// # Errors
-/// Fails if fewer events are durable.
+/// Fails if fewer than `next` events of the stream are durable.
 pub fn refusal(ghost: &Ghost, stream: &StreamKey, next: u64) -> Checked {
     let stored = ghost.progress().versions().get(stream).copied().unwrap_or(0);
     require(next <= stored, "version-lin", "uncommitted", || {

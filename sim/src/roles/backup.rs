@@ -54,7 +54,7 @@ const OVERTIME_MS: u64 = 8_000;
 
 pub(super) type Step = Seeded<Action>;
 
-/// The actions of this role.
+/// The actions of the simulated backup operator.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Action {
@@ -64,19 +64,20 @@ pub enum Action {
     Check(Mishap),
     /// Runs `sierradb restore`, and reruns it if it was interrupted.
     Restore(Mishap),
-    /// Corrupts the mirror or rewrites its catalog.
+    /// Corrupts the backup directory or rewrites its catalog file.
     Change(Change),
     /// Runs a backup or restore on an unsuitable directory, which the tool must refuse.
     Mistake,
     /// Runs two backups and a check concurrently.
     Overlap,
-    /// Repairs a copy of the mirror from an embedded database that is corrupt too.
+    /// Corrupts both a copy of the backup directory and an embedded database, then tries to repair the copy from that
+    /// database.
     Embedded,
     /// Sends `EBACKUP READ` with good and bad arguments.
     Read,
     /// Sends `EBACKUP MOMENT` while a client appends. Runs concurrently with the other steps.
     Race,
-    /// Replaces the database with a restored one.
+    /// Replaces the running database with a database restored from the backup.
     Refound,
 }
 
@@ -97,8 +98,8 @@ pub(super) fn draw(draw: &mut Prng, spec: &mut RunSpec) -> Vec<Script<Step>> {
     vec![seeded(draw, timed)]
 }
 
-/// Generates several rounds of actions, each starting with a backup. Each simulation uses a random subset of the
-/// machine faults and mirror changes.
+/// Generates three to five groups of actions, each starting with a backup. Each simulation uses a random subset of the
+/// machine faults and of the changes to the backup directory.
 fn draw_actions(draw: &mut Prng) -> Vec<Action> {
     let mishaps: Vec<_> = Mishap::ALL.into_iter().filter(|_| draw.chance(2, 3)).collect();
     let changes: Vec<_> = Change::ALL.into_iter().filter(|_| draw.chance(1, 2)).collect();

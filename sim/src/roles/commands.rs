@@ -50,12 +50,12 @@ pub(super) const BUGS: &[Mutant] = &[
     server("fields_in_stored_order", "ESCAN returns FIELDS in the order of the event map instead of the requested order", 20),
 ];
 
-/// One step of this role.
+/// One step in the script of the simulated client that tests every command.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Step {
     kind: Kind,
-    /// The seed from which the step's details are drawn.
+    /// The seed for this step's random choices.
     seed: u32,
 }
 
@@ -84,7 +84,7 @@ enum Kind {
     Garbage,
     /// Reconnects without waiting for the replies on the old connection.
     Reconnect,
-    /// Restarts a server with other settings, once all other clients have ended.
+    /// Restarts a server with non-default settings and sends it requests. Runs after all other clients have finished.
     Settings,
     /// Stalls in the middle of large requests, once all other clients have ended.
     Uploads,
@@ -104,7 +104,7 @@ const WEIGHTS: [(Kind, usize); 10] = [
     (Kind::Reconnect, 1),
 ];
 
-/// The number of steps during the faults, and after them.
+/// The number of script steps during the fault phase, and the number after it.
 const STEPS: (u64, u64) = (30, 30);
 
 pub(super) fn draw(draw: &mut Prng, spec: &mut RunSpec) -> Vec<Script<Step>> {

@@ -175,7 +175,7 @@ fn unread(why: String) -> Violation {
     Violation::new("liveness", "read-back", why)
 }
 
-/// A scan from `start` to the end.
+/// Returns the description of a forward scan from `start` to the last event.
 fn whole(what: &str, partition: u16, start: u64, floor: u64) -> Scan {
     Scan { what: what.to_owned(), partition, start, floor, is_backward: false, last: None }
 }
@@ -217,7 +217,7 @@ impl<'a> Reader<'a> {
         self.wire.send(&requests).await.map_err(|error| unread(error.to_string()))
     }
 
-    /// The next reply or push.
+    /// Waits for the server's next reply or push message.
     pub(super) async fn next(&mut self) -> Result<Value, Violation> {
         match within_ms(ANSWER_MS, self.wire.next()).await {
             Some(value) => value.map_err(|error| unread(error.to_string())),
@@ -253,7 +253,8 @@ impl<'a> Reader<'a> {
         Err(Violation::new("damage", "not-repaired", "the replica was not repaired".to_owned()))
     }
 
-    /// Checks that the server has nothing in quarantine, so its reads did not rely on other replicas.
+    /// Checks that the server has quarantined no data as corrupt, which shows that it served the reads without help
+    /// from other replicas.
     async fn is_whole(&mut self) -> Checked {
         let info = format!("{:?}", self.ask(Command::Info(vec!["segments".into()])).await?);
         let damaged = info.split("\\n").filter(|line| line.starts_with("damaged_"));

@@ -35,7 +35,8 @@ impl Logged {
     }
 }
 
-/// Reads streams from every member, and compares them with `logged`, which must be complete.
+/// Scans the longest streams on every cluster member, and compares the results with `logged`, which must contain all
+/// events.
 pub(super) async fn check(stage: &Stage, logged: &Logged) -> Checked {
     let mut streams: Vec<_> = logged.0.iter().collect();
     streams.sort_by_key(|(_, events)| std::cmp::Reverse(events.len()));

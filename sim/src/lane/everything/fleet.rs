@@ -1,11 +1,11 @@
-//! The server machines, as clients and roles see them.
+//! Lets clients and roles (simulated operators and specialised clients) inspect and control the server machines.
 //!
-//! Roles run inside the simulation and cannot step it. They record their requests here, and the harness executes them
-//! before the next step, as a service manager would. The harness in turn records which machines are up and free of
-//! faults.
+//! Roles run inside the simulation and cannot step it. They record their start and stop requests here, and the harness
+//! executes the requests before the next step, as a service manager would. The harness also records here which machines
+//! are up and free of faults.
 //!
-//! A role that stops, wipes or adds servers first takes [`Fleet::turn`], so that two roles never take down a majority
-//! together.
+//! A role that stops, wipes or adds servers first acquires the lock [`Fleet::turn`], so that two roles never take down
+//! a majority together.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -22,17 +22,17 @@ use crate::spec::{KEY_RULE, RunSpec};
 use crate::workload::session::PORT;
 use crate::workload::stage::{now_ms, sleep_ms};
 
-/// Interval at which a role polls for the harness to complete its request.
+/// Interval at which a simulated operator polls whether the harness has stopped a server as requested.
 const POLL_MS: u64 = 10;
 
-/// The cluster settings on a server's command line.
+/// How a server starts: alone, by creating a cluster, or by joining a cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Launch {
     /// A single-node server.
     Single,
     /// A founding node with this index, in a cluster whose nodes all start together.
     Founder(usize),
-    /// A first node that lets others join, with this replication factor.
+    /// The first node of a new cluster, which other nodes join later. The field is the replication factor.
     First(u8),
     /// A node that joins the cluster through the machine with this number.
     Join(usize),
@@ -102,7 +102,7 @@ pub struct Machine {
 pub struct Fleet {
     /// The specification of the run.
     pub spec: Rc<RunSpec>,
-    /// The machines, of which the first `settings.nodes` start the database.
+    /// All machines. The first `settings.nodes` machines run the initial nodes, and the rest are spares.
     pub machines: Vec<Machine>,
     /// The replication factor of the present cluster.
     pub factor: Cell<u8>,
@@ -147,7 +147,7 @@ impl Machine {
         self.starts_once.set(false);
     }
 
-    /// Disables restarts after the pending start.
+    /// Tells the harness not to restart this server once the start that was already requested has happened.
     pub fn forbid_restart(&self) {
         self.starts_once.set(true);
     }
@@ -226,7 +226,7 @@ impl Fleet {
         members.get(at).copied().unwrap_or(0)
     }
 
-    /// Waits until no other role is stopping, wiping or adding servers.
+    /// Acquires the lock that lets only one simulated operator at a time stop, wipe or add servers.
     pub async fn turn(&self) -> MutexGuard<'_, ()> {
         self.turn.lock().await
     }
@@ -242,12 +242,12 @@ impl Fleet {
         self.settled_ms.get() == u64::MAX
     }
 
-    /// Records that replicas may move from now on, or that they have settled.
+    /// Records that a membership change has started (`true`), or has finished moving replicas (`false`).
     pub fn set_changing(&self, is_changing: bool) {
         self.settled_ms.set(if is_changing { u64::MAX } else { now_ms().max(1) });
     }
 
-    /// The end of the last fault on the link between two machines. It may be in the future.
+    /// Returns when the last network fault between two machines ends. That time may be in the future.
     pub fn parted_until_ms(&self, one: usize, other: usize) -> u64 {
         self.parted_until_ms.borrow().get(&(one.min(other), one.max(other))).copied().unwrap_or(0)
     }
@@ -257,10 +257,11 @@ impl Fleet {
         self.cut_until_ms.borrow().get(&client).copied().unwrap_or(0)
     }
 
-    /// Returns the time since which all members have been fault-free and connected, without a membership change, or
-    /// `None` if that does not hold now.
+    /// Returns the time since which all members have been up, fault-free and connected, with no membership change.
+    /// Returns `None` during a fault or a membership change.
     ///
-    /// Elections and redials take a few seconds more. Bit rot is not included; see [`Machine::has_rot`].
+    /// Elections and reconnects may continue for a few seconds after the returned time. Bit rot does not count as a
+    /// fault here; see [`Machine::has_rot`].
     pub fn calm_since_ms(&self) -> Option<u64> {
         Some(self.undisturbed_since_ms()?.max(self.settled_ms.get())).filter(|it| *it <= now_ms())
     }
@@ -274,7 +275,7 @@ impl Fleet {
         (since <= now_ms()).then_some(since)
     }
 
-    /// Kills all servers. Returns the machines whose servers were meant to run.
+    /// Kills all servers. Returns the machines whose servers the harness was keeping running before the call.
     pub(crate) async fn kill_all(&self) -> Vec<usize> {
         let is_wanted = |number: &usize| self.machine(*number).is_wanted.get();
         let wanted = (0..self.machines.len()).filter(is_wanted).collect();
@@ -315,7 +316,7 @@ impl Fleet {
         self.spec.seed.is_multiple_of(4)
     }
 
-    /// The configuration file of a machine's next start.
+    /// Returns the TOML configuration for the next start of the server on machine `number`.
     pub fn server_toml(&self, number: usize) -> String {
         let (machine, founders) = (self.machine(number), self.spec.settings.nodes);
         let mut settings = self.spec.server_settings();

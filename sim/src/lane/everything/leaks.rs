@@ -11,7 +11,7 @@ use crate::violation::{Checked, Violation};
 use crate::workload::answer::subscription_id;
 use crate::workload::stage::{Stage, sleep_ms};
 
-/// Maximum number of memory polls, 100 ms apart.
+/// Maximum number of times to poll the server's buffer usage, at intervals of 100 ms.
 const LOOKS: u32 = 50;
 
 /// Has one subscriber consume all events and another unsubscribe, then checks the server's buffer usage.

@@ -1,8 +1,9 @@
-//! The lane `everything`: real servers on simulated machines, with clients and [`roles`](crate::roles) over simulated
-//! TCP.
+//! The whole-system simulation (`--lane everything`): real servers on simulated machines, with clients and operators
+//! (see [`roles`](crate::roles)) over simulated TCP.
 //!
-//! A run has four phases: faults are injected, all faults heal and the clients finish, an audit reads all data back,
-//! and the servers shut down. [`fleet`] lets clients and roles inspect the machines, and stop and start servers.
+//! A simulation has four phases: faults are injected, all faults heal and the clients finish, an audit reads all data
+//! back, and the servers shut down. [`fleet`] lets clients and operators inspect the machines, and stop and start
+//! servers.
 
 mod audit;
 mod cache_equal;

@@ -40,7 +40,7 @@ pub(super) struct Node {
 /// State shared between the server's task and the harness.
 #[derive(Default)]
 struct Life {
-    /// The configuration for the pending start.
+    /// The configuration of the server that is about to start.
     config: RefCell<Option<Config>>,
     stop: RefCell<Shutdown>,
     ended: RefCell<Option<Result<(), String>>>,
@@ -48,7 +48,8 @@ struct Life {
     has_booted: Cell<bool>,
 }
 
-/// Drops the remaining tasks of a process when its turmoil host is dropped, after the runtime.
+/// A guard that drops a simulated process's remaining tasks when turmoil tears down the host, after the host's runtime
+/// has been dropped.
 struct Left(SimHost);
 
 impl Drop for Left {
@@ -180,8 +181,8 @@ impl Node {
         self.life.ended.borrow().is_some() || !self.is_up()
     }
 
-    /// Handles exits and crashes from the last step, executes the roles' requests, and restarts the server when due.
-    /// Returns the error of a server that failed.
+    /// Handles exits and crashes from the last simulation step, executes stop requests, and restarts the server when
+    /// its downtime is over. Returns the server's error if it failed.
     pub(super) fn supervise(
         &mut self,
         sim: &mut Sim<'_>,

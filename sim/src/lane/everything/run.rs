@@ -33,13 +33,14 @@ use crate::workload::stage::{Phase, Stage};
 /// Time allowed for a single server to become available after all faults have healed.
 const GRACE_MS: u64 = 4_000;
 
-/// Time allowed for a cluster to become available. It must detect dead links and elect leaders.
+/// Time allowed for a cluster to become available after all faults have healed. It includes detecting dead links and
+/// electing leaders.
 const CLUSTER_GRACE_MS: u64 = 12_000;
 
 /// Time allowed for clients to finish after all faults have healed.
 const QUIET_LIMIT_MS: u64 = 60_000;
 
-/// Additional time allowed for roles to finish.
+/// Extra time, on top of `QUIET_LIMIT_MS`, for roles (simulated operators and specialised clients) to finish.
 const ROLES_LIMIT_MS: u64 = 240_000;
 
 /// Additional time allowed per stored event, because a subscription or scan may deliver only one event per round trip.
@@ -56,7 +57,7 @@ const STEPS_AFTER_STOP: u32 = 10;
 /// Maximum number of trace lines kept per host when events are recorded.
 const HOST_LINES: usize = 1_000_000;
 
-/// Options that are not part of the run's specification.
+/// Simulation options that are not part of the `RunSpec`.
 #[derive(Debug, Clone, Default)]
 pub struct Options {
     /// Names of the enabled deliberate bugs.
@@ -65,7 +66,7 @@ pub struct Options {
     pub keeps_events: bool,
 }
 
-/// The statistics of one simulation in the lane `everything`.
+/// The statistics of one whole-system simulation.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Report {
     /// Simulated time.
@@ -80,11 +81,11 @@ pub struct Report {
     pub pushes: u64,
     /// Number of durable events at the end.
     pub events: u64,
-    /// Hits of coverage marks.
+    /// How often each coverage mark (instrumented code location) was reached.
     pub marks: BTreeMap<Site, u64>,
     /// Number of disk faults that triggered, by class.
     pub faults: BTreeMap<&'static str, u64>,
-    /// Counters reported by the roles.
+    /// Named counters reported by the roles (simulated operators and specialised clients).
     pub counts: BTreeMap<&'static str, u64>,
     /// The commands, subcommands and options that were sent.
     pub sent: BTreeSet<Form>,
@@ -106,7 +107,7 @@ impl Report {
     }
 }
 
-/// How a run ended.
+/// The result, statistics and trace of one simulation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Outcome {
     /// The violation and its detection time in microseconds.
@@ -221,7 +222,7 @@ fn builder(spec: &RunSpec) -> turmoil::Builder {
     builder
 }
 
-/// The state of one running simulation in the lane `everything`.
+/// The state of a running whole-system simulation.
 pub(super) struct Course<'a> {
     spec: &'a RunSpec,
     pub(super) stage: Rc<Stage>,
@@ -271,7 +272,7 @@ impl Course<'_> {
         result
     }
 
-    /// Registers the address of `actor` with the network tap.
+    /// Registers the IP address of host `name`, so that the trace attributes its network messages to `actor`.
     pub(super) fn introduce(&mut self, sim: &Sim<'_>, name: &str, actor: Actor) {
         if let Some((_, names)) = &mut self.tap {
             names.insert(sim.lookup(name), actor);
@@ -317,7 +318,8 @@ impl Course<'_> {
         while self.stage.phase.get() > Phase::Quiet(self.now_ms) {
             self.step(sim, nodes)?;
         }
-        // A role may have restarted a server after the faults healed, so give such servers time to recover too.
+        // A simulated operator may have restarted a server after the faults healed, so give such servers time to
+        // recover too.
         let (stage, until) = (Rc::clone(&self.stage), self.now_ms + 2 * grace_ms);
         let is_recovering = |number: &usize, now_ms: u64| {
             stage.fleet.machine(*number).down_until_ms.get() + grace_ms / 2 > now_ms

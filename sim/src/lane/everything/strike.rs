@@ -63,8 +63,8 @@ impl Nemesis {
         }
     }
 
-    /// Records in the `Fleet` until when a fault affects its machine or link, so that roles know when to expect
-    /// failures.
+    /// Records the fault's end time in the `Fleet`, so that simulated clients and operators know until when the
+    /// affected machine or link may fail.
     fn record(&self, node: &Node, stage: &Stage, now_ms: u64, act: &Act) {
         let (fleet, machine) = (&stage.fleet, node.machine());
         let extend = |until_ms: &mut u64| *until_ms = (now_ms + act.lasts_ms()).max(*until_ms);
@@ -161,7 +161,8 @@ impl Nemesis {
         })
     }
 
-    /// Returns whether the nodes are distinct and the link between them is not already cut or held.
+    /// Returns whether `node` and `peer` can be partitioned: they are different nodes, and their link has no active
+    /// fault.
     fn may_part(&self, node: u8, peer: u8) -> bool {
         let place = |number: u8| usize::from(number) % self.nodes.max(1);
         let ends = |a: u8, b: u8| (place(a).min(place(b)), place(a).max(place(b)));

@@ -10,7 +10,7 @@ use crate::trace::{Actor, Trace};
 /// A message in flight: its sender, its receiver and its sequence number on the connection.
 type Message = (SocketAddr, SocketAddr, u64);
 
-/// Maps addresses to actors.
+/// Maps each IP address to the server or client that has it.
 pub(super) type Names = BTreeMap<IpAddr, Actor>;
 
 /// Tracks the messages in flight.

@@ -1,4 +1,4 @@
-//! The consistency checks at the end of a simulation in the lanes `replica` and `members`.
+//! The consistency checks that run at the end of the replication and membership simulations.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -12,17 +12,18 @@ use crate::lane::replica::Seat;
 use crate::oracle::quorum::frames_of;
 use crate::reader::segment_name;
 
-/// Number of bytes lost with an unreadable sector. A segment's header fills its first page.
+/// Size of a disk page, which is both the amount of data lost with an unreadable sector and the size of a segment
+/// header.
 const PAGE_BYTES: u64 = 4 << 10;
 
-/// The data that the victim's disk loses while the machine is down.
+/// The kind of data loss to inject on a machine's disk while the machine is down.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Loss {
     /// Flipped bits or unreadable pages in segment files.
     Bits,
-    /// All files.
+    /// All files are deleted.
     Everything,
-    /// Everything written since a snapshot, which is restored over the disk.
+    /// The disk is rolled back to an earlier snapshot, losing all later writes.
     Newer,
 }
 
@@ -82,8 +83,8 @@ pub(super) fn needs_restart(seat: &Seat, node: &Node, book: &Book) -> bool {
     seat.calm.is_cancelled() && lost.any(|(_, path)| is_blamed(path))
 }
 
-/// Flips a bit in the oldest entry, which clients rarely read. Does so only after the faults end, and only if no disk
-/// has been corrupted yet.
+/// Flips a bit in the oldest log entry of this node's bucket 0, which clients rarely read. Does so only after the fault
+/// phase, and only if no disk has been corrupted yet.
 pub(super) fn rot_unread(seat: &Seat, book: &mut Book) {
     if !seat.calm.is_cancelled() || book.is_scarred || book.rotten.is_some() {
         return;
@@ -98,7 +99,7 @@ pub(super) fn rot_unread(seat: &Seat, book: &mut Book) {
     book.count("unread rot");
 }
 
-/// Flips a bit, or makes a page unreadable.
+/// Corrupts a random segment file on `machine`, by flipping a bit or making a page unreadable.
 fn flip(machine: &SimHost, victim: usize, book: &RefCell<Book>, draw: &mut Prng) {
     let is_page = draw.chance(1, 3);
     let segments = machine.files().into_iter();

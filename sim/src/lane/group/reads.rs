@@ -1,4 +1,4 @@
-//! The reads of the replica lane's clients, and their checks.
+//! Client reads in the replication simulation, and the checks on their results.
 
 use std::time::Duration;
 
@@ -14,7 +14,8 @@ const LOOKS_HERE: u32 = 60;
 const LOOK_PAUSE: Duration = Duration::from_millis(50);
 
 impl Client<'_> {
-    /// Reads this node's replicas locally, because forwarding to other nodes would hide missing data.
+    /// Checks that this node's own replicas have all acknowledged events. Reads locally, because forwarding to other
+    /// nodes would hide missing data.
     pub(super) async fn read_here(&self) -> Checked {
         let own = usize::try_from(self.seat.link.local().0 - 1).unwrap_or(usize::MAX);
         for number in 0..self.sizes.partitions {

@@ -1,4 +1,4 @@
-//! Cluster and data sizes of the replica lane.
+//! The cluster, storage and workload parameters of the replication simulation.
 
 use std::time::Duration;
 
@@ -24,7 +24,8 @@ pub(super) struct Sizes {
     pub(super) victim: Option<(u8, Loss)>,
     /// Whether disk reads sometimes fail during append planning, while clients check the order of pipelined appends.
     pub(super) is_unreadable: bool,
-    /// Whether a fast scrub must find the corruption on its own, because no client reads all data at the end.
+    /// Whether the nodes run frequent scrubs (background checksum scans). If so, clients skip their final read of all
+    /// data, so that the scrub must find the corruption.
     pub(super) is_scrubbed: bool,
     /// Whether clients also read streams, which fills the stream caches.
     pub(super) reads_streams: bool,

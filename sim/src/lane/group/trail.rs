@@ -11,7 +11,7 @@ use crate::violation::{Checked, require};
 /// Number of appends in a pipeline.
 const TRAIL: usize = 6;
 
-/// Maximum pause between two appends. It is below the retry delay of 100 ms.
+/// Maximum pause between two pipelined appends. It is shorter than the 100 ms after which a node retries an append.
 const PAUSE_MS: u64 = 80;
 
 impl Client<'_> {

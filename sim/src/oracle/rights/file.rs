@@ -10,7 +10,7 @@ use crate::spec::Settings;
 /// Maximum number of users in a file.
 pub const MAX_USERS: usize = 1_000;
 
-/// The comment before a user that was copied from another node.
+/// The comment line that a server writes in the users file above a user copied from another node.
 pub const COPY_COMMENT: &str = "# The next user was copied from another node. A user with the same name in auth.users replaces it.";
 
 const FIRST_COMMENT: &str =
@@ -43,7 +43,7 @@ impl Anonymous {
     }
 }
 
-/// The reply to `ACL LIST`.
+/// Returns the expected reply to `ACL LIST` for `users`.
 pub fn list(users: &Table) -> Vec<String> {
     users.iter().map(|(name, user)| user.line(name)).collect()
 }
@@ -138,7 +138,7 @@ impl Document {
         if self.users().count() > MAX_USERS { Err("too many users".to_owned()) } else { Ok(self) }
     }
 
-    /// The content of the file after a server has written it.
+    /// Returns the text that a server would write to the users file for this document.
     pub fn text(&self) -> String {
         let line = |line: &Line| match line.is_copy {
             true => format!("{COPY_COMMENT}\n{}\n", line.text),
@@ -237,14 +237,14 @@ impl Setup {
         self.default_line(stored).is_some_and(|user| !user.is_open() || !user.is_unlimited())
     }
 
-    /// Returns whether going from `before` to `after` would open up the server only because the line for `default` is
-    /// missing.
+    /// Returns whether replacing the users file `before` with `after` would give anonymous clients full access only
+    /// because `after` has no line for the `default` user.
     pub fn has_lost_default(&self, before: &Document, after: &Document) -> bool {
         self.is_restricted(before) && self.default_line(after).is_none() && self.password.is_none()
     }
 
-    /// Returns the document after `change`, and the number of deleted users. `known` is the document that the server
-    /// last read, and `file` is the current content on disk.
+    /// Returns the users file as it should be after `change`, and the number of deleted users. `known` is the users
+    /// file as the server last read it, and `file` is the current content on disk.
     ///
     /// # Errors
     /// Fails with a substring of the error that the server must report.

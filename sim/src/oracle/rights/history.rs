@@ -20,13 +20,16 @@ const SKEW_MS: u64 = 20;
 pub(super) struct Model {
     setup: Rc<Setup>,
     pub(super) servers: Vec<Server>,
-    /// Every user list that any machine may have had, or `None` if unknown. A new node can copy only one of these.
+    /// Every user list that any machine may have had, or `None` if unknown. A new node that copies its users from the
+    /// cluster must get one of these lists.
     sources: Option<Vec<Vec<String>>>,
-    /// The users that a new node gets from the run's users file, with and without `nopass` for `default`.
+    /// The user lists that a new node may derive from its preinstalled users file: the file as it is, and with `nopass`
+    /// removed from `default`.
     own: Vec<Vec<String>>,
     /// The anonymous access that the run's initial settings allow.
     first_access: Anonymous,
-    /// An era, and the most permissive anonymous access on any of its machines. Changes only ever reduce this access.
+    /// The value of `Stage::era` (the number of restores and recoveries), and the most permissive anonymous access that
+    /// any machine may allow until that value changes. The simulated ACL changes never widen this access.
     floor: (usize, Anonymous),
 }
 
@@ -41,11 +44,11 @@ pub(super) struct Server {
     /// The user tables that the users file may contain after a crash. `None` if they are unknown.
     durable: Option<Vec<Rc<Table>>>,
     spans: Vec<Span>,
-    /// Index of the first span that may currently be in effect.
+    /// Index of the first entry in `spans` whose user table may still be in effect.
     current: usize,
 }
 
-/// A period in which a user table may have been in effect. A table of `None` is unknown.
+/// A period in which a user table may have been in effect. `users` is `None` if the table is unknown.
 #[derive(Debug)]
 struct Span {
     users: Option<Rc<Table>>,
@@ -67,7 +70,7 @@ pub struct Pending {
     boot: u64,
     before: (Document, Rc<Table>),
     writes: bool,
-    /// The predicted document and number of deleted users, or a substring of the predicted error.
+    /// The predicted users file and number of deleted users, or a substring of the predicted error.
     pub expected: Result<(Document, usize), String>,
 }
 
@@ -180,7 +183,8 @@ impl Model {
         )
     }
 
-    /// Reloads the users if the machine has restarted. Returns whether the history covers its latest boot.
+    /// Reloads the model's users for machine `number` if its server has restarted. Returns whether the model is up to
+    /// date with that machine's latest boot.
     fn refresh(&mut self, stage: &Stage, number: usize) -> bool {
         let machine = stage.fleet.machine(number);
         let is_current = |model: &Self| {
@@ -198,7 +202,8 @@ impl Model {
         is_current(self)
     }
 
-    /// Tightens `floor` if the anonymous access of every machine in use is known.
+    /// Tightens the bound on anonymous access (`floor`) to the most permissive access that any machine in use still
+    /// allows. Does nothing if a machine's users are unknown.
     fn raise_floor(&mut self, stage: &Stage) -> Option<()> {
         let mut lowest = Anonymous::Refused;
         for (number, machine) in stage.fleet.machines.iter().enumerate() {
@@ -243,7 +248,8 @@ impl Rights {
         Rc::clone(&self.model.borrow_mut().get_or_insert_with(new).setup)
     }
 
-    /// Runs `work` if the history of `machine` is up to date.
+    /// Runs `work` on the model. Returns `None` instead if the model has not loaded the users of the latest boot of
+    /// `machine`.
     fn with<T>(
         &self,
         stage: &Stage,
@@ -255,7 +261,7 @@ impl Rights {
         model.refresh(stage, machine).then(|| work(model))?
     }
 
-    /// The users of `machine`, unless a change is in flight or has an unknown outcome.
+    /// Returns the users in effect on `machine`, or `None` if a change is in flight or has an unknown outcome.
     pub fn users(&self, stage: &Stage, machine: usize) -> Option<Rc<Table>> {
         self.with(stage, machine, |model| model.servers.get(machine)?.certain())
     }

@@ -48,18 +48,20 @@ impl Ticket {
 }
 
 impl Rights {
-    /// Records that `user` sends `request` to `machine` now. The permissions may change before the reply arrives.
+    /// Records that `user` is sending `request` to `machine`. The returned ticket lets `replied` allow for permission
+    /// changes that happen before the reply.
     pub fn sent(&self, stage: &Stage, machine: usize, user: &str, request: &[Bytes]) -> Ticket {
         let watch = self.watch(stage, machine);
         let (needs, group_need) = (needs(request), group_need(request));
         Ticket { watch, user: user.to_owned(), request: request.to_vec(), needs, group_need }
     }
 
-    /// Checks a reply, which is `QUEUED` for a queued request. For `EXEC`, `queued` has the tickets of the queued
-    /// requests.
+    /// Checks that `reply` agrees with the user's permissions. Inside `MULTI`, pass the `QUEUED` reply. For `EXEC`,
+    /// `queued` has the tickets of the transaction's requests.
     ///
     /// # Errors
-    /// Fails if the request was denied although it was allowed throughout, or the reverse.
+    /// Fails if the request was denied although the user had permission the whole time, or allowed although the user
+    /// never had permission.
     pub fn replied(
         &self,
         stage: &Stage,
@@ -179,7 +181,7 @@ impl Rights {
     }
 }
 
-/// The entry `read_prefixes` of a reply to `HELLO`.
+/// Parses the `read_prefixes` field of a `HELLO` reply.
 fn read_prefixes(reply: &Value) -> Option<BTreeSet<Vec<u8>>> {
     let prefixes = Fields::of(reply).ok()?.get("read_prefixes").ok()?.items().ok()?;
     Some(prefixes.iter().flat_map(Value::bytes).map(Vec::from).collect())
@@ -201,7 +203,8 @@ fn denial_in(reply: &Value) -> Option<&str> {
     }
 }
 
-/// Returns the streams that a reply discloses. Replies to appends are exempt.
+/// Returns the stream ids that a reply to the command `name` discloses. Returns none for appends, whose replies need no
+/// read permission.
 fn revealed<'a>(name: &str, reply: &'a Value) -> Vec<&'a [u8]> {
     let mut streams = Vec::new();
     match (name, reply) {

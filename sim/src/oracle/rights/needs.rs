@@ -1,4 +1,5 @@
-//! The permissions that a request needs, from the tables in `acl.md`, and the error for a missing one.
+//! Computes the permissions that a request requires, according to `acl.md`, and the expected error if a permission is
+//! missing.
 
 use bytes::Bytes;
 use sierradb_protocol::command::{
@@ -10,7 +11,7 @@ use sierradb_protocol::{Condition, Filter, Quoted, Selector, StreamId};
 use super::pattern::{Access, literal_head};
 use super::user::User;
 
-/// Commands that need read access through the pattern `*`.
+/// Commands that require read access to all streams, granted by the ACL pattern `*`.
 const NEED_ALL_STREAMS: [&str; 7] = [
     "ebackup|moment",
     "ebackup|read",
@@ -54,14 +55,15 @@ impl Need {
     }
 }
 
-/// The name of the command or subcommand of a request, such as `client|list`, if there is such a command.
+/// Returns a request's command or subcommand name, such as `client|list`, or `None` if the command is unknown.
 pub fn name_of(request: &[Bytes]) -> Option<String> {
     let command = request.first()?;
     let subcommand = request.get(1).and_then(|it| Entry::find(&[command, &b"|"[..], it].concat()));
     subcommand.or_else(|| Entry::find(command)).map(Entry::name)
 }
 
-/// The permissions that a request needs, in the order in which they are checked. `None` if it cannot be parsed.
+/// Returns the permissions that a request requires, in the order in which the server checks them, or `None` if the
+/// request cannot be parsed.
 pub fn needs(request: &[Bytes]) -> Option<Vec<Need>> {
     let (command, name) = (AnyCommand::from_args(request).ok()?, name_of(request)?);
     let streams = match NEED_ALL_STREAMS.contains(&name.as_str()) {
@@ -71,7 +73,8 @@ pub fn needs(request: &[Bytes]) -> Option<Vec<Need>> {
     Some([vec![Need::Command(name)], streams].concat())
 }
 
-/// The permission that a request needs because of the filter of an existing group, if the group's name reveals the filter.
+/// For an `EGROUP` request on a group named `of:<prefix>`, returns the permission that the group's filter requires:
+/// read access to all streams with that prefix.
 pub fn group_need(request: &[Bytes]) -> Option<Need> {
     let prefix = request.get(2)?.strip_prefix(GROUP_OF_PREFIX.as_bytes())?;
     name_of(request)?.starts_with("egroup|").then(|| Need::Prefix(prefix.to_vec()))
@@ -160,7 +163,7 @@ fn channel_pattern_need(glob: &Bytes) -> Need {
 }
 
 impl User {
-    /// The first of `needs` that this user lacks.
+    /// Returns the first permission in `needs` that this user lacks.
     pub fn lacks<'a>(&self, needs: &'a [Need]) -> Option<&'a Need> {
         needs.iter().find(|need| !match need {
             Need::Command(name) => self.may_run(name),

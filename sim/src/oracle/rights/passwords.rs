@@ -22,7 +22,7 @@ impl Password {
     }
 }
 
-/// The passwords of limited users.
+/// The passwords of the simulated users with restricted permissions.
 pub const PASSWORDS: [Password; 4] = [
     Password {
         text: "pw0",
@@ -44,7 +44,7 @@ pub const TRUSTED: (&str, &str) =
 pub const JOINING: (&str, &str) =
     ("join-pw", "bb6c8e4cf586c31348b1484464b80a06b3a1cab882cc4c85455ec9fef2448f5a");
 
-/// The only password that is given to a server in clear text.
+/// The only password that the simulation sets in clear text, so that the server must hash it.
 pub const TYPED: &str = "typed-secret";
 
 /// The prefix of a server-generated password hash. The model keeps only this prefix, because the salt after it is
@@ -58,7 +58,7 @@ pub(super) fn verifies(hash: &str, text: &[u8]) -> bool {
     all.any(|(own_text, own_hash)| own_hash == hash && own_text.as_bytes() == text)
 }
 
-/// The form in which a server stores `hash`, or `None` if it refuses the hash.
+/// Returns the password hash `hash` in the normalised form that a server stores, or `None` if a server would reject it.
 pub(super) fn stored(hash: &str) -> Option<String> {
     if hash.len() == 64 && hash.bytes().all(|byte| byte.is_ascii_hexdigit()) {
         return Some(hash.to_ascii_lowercase());

@@ -11,7 +11,7 @@ pub enum Access {
     Append,
 }
 
-/// A rule such as `%R~order-*`.
+/// An ACL rule that grants access to the streams matching a glob, such as `%R~order-*`.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Pattern {
     pub(super) glob: String,

@@ -156,8 +156,9 @@ impl User {
         }
     }
 
-    /// Rejects a stream pattern that a wider pattern already covers. A request may list both patterns, as `ACL LIST`
-    /// output can, unless the request first grants full access and then appears to restrict that access.
+    /// Rejects the stream pattern `new` if a wider pattern of the user already covers it. As an exception, one request
+    /// may list both patterns, because `ACL LIST` output can. The exception does not apply if the wider pattern comes
+    /// first and grants read and append access, and `new` looks like an attempt to restrict that access.
     fn check_adds_streams(&self, new: &Pattern, earlier: &[String], later: &[String]) -> Applied {
         let patterns = |rules: &[String]| -> Vec<Pattern> {
             rules.iter().filter_map(|rule| pattern_of(rule).ok()?).collect()

@@ -100,7 +100,8 @@ impl User {
             && categories::names().all(|name| self.is_granted(&name) || !before.is_granted(&name))
     }
 
-    /// Returns whether, compared with `before`, the user was disabled, or lost a command or access to one of `streams`.
+    /// Returns whether, compared with `before`, the user was disabled, lost permission to run a command, or lost access
+    /// to one of `streams`.
     pub fn has_lost(&self, before: &Self, streams: &[&str]) -> bool {
         let has_lost_stream = |stream: &&str| {
             let has_lost =
@@ -112,18 +113,18 @@ impl User {
             || categories::names().any(|name| before.may_run(&name) && !self.may_run(&name))
     }
 
-    /// The field `flags` of `ACL GETUSER`.
+    /// Returns the expected `flags` field of the `ACL GETUSER` reply.
     pub fn flags(&self) -> Vec<&'static str> {
         let state = if self.is_on { "on" } else { "off" };
         if self.has_nopass { vec![state, "nopass"] } else { vec![state] }
     }
 
-    /// The field `keys` of `ACL GETUSER`.
+    /// Returns the expected `keys` field of the `ACL GETUSER` reply.
     pub fn keys(&self) -> String {
         self.patterns.iter().map(Pattern::to_string).collect::<Vec<_>>().join(" ")
     }
 
-    /// The field `commands` of `ACL GETUSER`.
+    /// Returns the expected `commands` field of the `ACL GETUSER` reply.
     pub fn commands(&self) -> String {
         let rules = self.command_rules.join(" ");
         match self.command_rules.first().map(String::as_str) {
@@ -139,8 +140,8 @@ impl User {
         format!("user {name} {}{hashes} {}", self.flags().join(" "), permissions.trim_start())
     }
 
-    /// Summarises everything that `users_digest` covers, which excludes the passwords themselves and the order of the
-    /// rules.
+    /// Describes the properties of this user that affect the server's `users_digest`. The password values and the order
+    /// of the rules do not affect it.
     pub fn summary(&self) -> String {
         let mut patterns = self.patterns.clone();
         patterns.sort();

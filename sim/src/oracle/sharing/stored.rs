@@ -1,4 +1,5 @@
-//! Reads the shared users from the notes in the log and from a node's users file. Shares no code with the server.
+//! Reads the shared ACL users from the internal log records and from a node's users file. Shares no code with the
+//! server.
 
 use std::collections::BTreeMap;
 
@@ -6,32 +7,32 @@ use uuid::Uuid;
 
 use crate::history::Seen;
 
-/// The name of the note stream that stores the shared users.
+/// The name of the internal stream that stores the shared ACL users.
 pub const STREAM: &[u8] = b"users";
 
-/// The prefix of the users-file comment that names the last note applied to the file.
+/// Prefix of the comment line in a users file that identifies the last log record applied to the file.
 const STAMP: &str = "# Copy of the shared users (do not edit this line):";
 
 /// The ACL line of each user, by user name.
 pub type Lines = BTreeMap<String, String>;
 
-/// Returns the notes of the `users` stream, sorted by version.
+/// Returns the internal log records of the `users` stream, sorted by version.
 pub fn stream<'a>(notes: impl Iterator<Item = &'a Seen>) -> Vec<&'a Seen> {
     let mut stream: Vec<&Seen> = notes.filter(|note| note.stream == STREAM).collect();
     stream.sort_by_key(|note| note.version);
     stream
 }
 
-/// Parses a `replaced` or `changed` note, whose first line is `<epoch> <number>`. Returns the number and the text after
-/// that line.
+/// Parses a `replaced` or `changed` log record, whose payload starts with the line `<epoch> <number>`. Returns the
+/// number and the text after that line.
 pub fn split(note: &Seen) -> Option<(u64, &str)> {
     let (head, text) = str::from_utf8(&note.payload).ok()?.split_once('\n')?;
     let (epoch, number) = head.split_once(' ')?;
     Some((epoch.parse::<u64>().ok().and(number.parse().ok())?, text))
 }
 
-/// Replays the notes and returns the resulting users. Returns `None` if there is no complete `replaced` note, or if a
-/// note after the last `replaced` note is lost.
+/// Replays the log records of the `users` stream and returns the resulting users. Returns `None` if there is no
+/// complete snapshot (`replaced` record), or if a record after the last snapshot is lost.
 pub fn users(stream: &[&Seen]) -> Option<Lines> {
     let last = stream.iter().rposition(|note| note.name == "replaced")?;
     let (part_count, rest) = split(stream.get(last)?)?;
@@ -57,7 +58,8 @@ pub fn users(stream: &[&Seen]) -> Option<Lines> {
     Some(lines)
 }
 
-/// Returns the event id of the last note applied to a users file, if the file is a copy of the shared users.
+/// Returns the id of the last log record applied to a users file, or `None` if the file is not a copy of the shared
+/// users.
 pub fn stamp(file: &str) -> Option<u128> {
     let mut words = file.lines().find_map(|line| line.strip_prefix(STAMP))?.split_whitespace();
     words.find(|word| *word == "note")?;

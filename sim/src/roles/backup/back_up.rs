@@ -23,7 +23,7 @@ use crate::violation::{Checked, Violation, require};
 /// How long the operator usually waits for a backup while the servers have faults.
 const PATIENCE_MS: u64 = 4_000;
 
-/// The state of the model and the mirror before a backup starts.
+/// The state of the model and of the backup directory before a backup starts.
 struct Before {
     start: Start,
     floors: Vec<u64>,
@@ -210,8 +210,8 @@ impl Operator<'_> {
         self.check_repairs(before, output, &catalog, reread_bytes)
     }
 
-    /// Returns whether the backup reported resuming after exactly as many events as an earlier, interrupted backup had
-    /// copied.
+    /// Returns whether the backup's `Resumed` report counts exactly the events that an earlier, interrupted backup had
+    /// copied. If there are no such events, there must be no such report.
     fn has_resumed_fully(&self, before: &Before, output: &Output) -> bool {
         let old = before.survey.catalogs.usable.as_ref().filter(|it| self.is_current(it));
         let listed = |it: &Catalog| it.logs.iter().map(|end| end.events).sum::<u64>();
@@ -250,8 +250,8 @@ impl Operator<'_> {
         })
     }
 
-    /// Checks that the backup has re-read the old segments that were due, and has repaired and reported their
-    /// corruption.
+    /// Checks that the backup re-read the previously copied segments that were due for verification, and that it
+    /// repaired and reported any corruption in them.
     fn check_repairs(
         &self,
         before: &Before,
@@ -347,8 +347,8 @@ fn check_pace(run: &Run, rate: u64) -> Checked {
     Ok(())
 }
 
-/// Returns whether `kept` is the correctly thinned list of `all` snapshots. Above the limit, the snapshot whose removal
-/// leaves the smallest gap relative to its age is dropped.
+/// Returns whether `kept` is the list of snapshots that the catalog should retain out of `all`. Above `MAX_SNAPSHOTS`,
+/// it must drop the snapshot whose removal leaves the smallest time gap relative to its age.
 fn is_thinned(all: &[Snapshot], kept: &[Snapshot]) -> bool {
     if all.len() <= MAX_SNAPSHOTS {
         return all == kept;

@@ -1,4 +1,4 @@
-//! An independent parser of a mirror's catalog.
+//! Parses the catalog file that lists the snapshots in a backup directory. Shares no code with the backup tool.
 
 use crate::roles::files::{Fields, View, decode, numbers};
 
@@ -15,11 +15,11 @@ pub(super) struct Snapshot {
     pub(super) events: Vec<u64>,
 }
 
-/// The position after a frame.
+/// The end of a bucket's log, described by the log's last frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Position {
     pub(super) segment: u64,
-    /// The offset of the frame, or 0 if the log is empty.
+    /// The offset of the log's last frame, or 0 if the log is empty.
     pub(super) start: u64,
     pub(super) end: u64,
     pub(super) next_index: u64,
@@ -41,10 +41,10 @@ pub(super) struct Catalog {
     pub(super) snapshots: Vec<Snapshot>,
 }
 
-/// The two catalog files of a mirror.
+/// The main and the spare catalog file of a backup directory.
 #[derive(Debug, Clone)]
 pub(super) struct Catalogs {
-    /// The catalog that the tools must use.
+    /// The catalog that the backup tools must use: the main file if it is valid, otherwise the spare copy.
     pub(super) usable: Option<Catalog>,
     /// Whether the usable catalog is the spare copy.
     pub(super) is_spare: bool,
@@ -92,7 +92,7 @@ impl Catalog {
         self.fields.get(key).and_then(|value| value.parse().ok()).unwrap_or(0)
     }
 
-    /// The recorded length of a full segment.
+    /// Returns the length that the catalog records for a completely copied segment, if any.
     pub(super) fn length(&self, (bucket, segment): (u16, u64)) -> Option<u64> {
         let lengths = numbers(&self.fields, &format!("lengths.{bucket}"))?;
         lengths.get(usize::try_from(segment - 1).ok()?).copied().filter(|len| *len > 0)
@@ -129,13 +129,13 @@ impl Catalogs {
         self.usable.is_none() && !self.corrupt.is_empty()
     }
 
-    /// The usable catalog, if it lists a snapshot.
+    /// Returns the usable catalog if it lists at least one snapshot, which means that a backup has completed.
     pub(super) fn finished(&self) -> Option<&Catalog> {
         self.usable.as_ref().filter(|catalog| !catalog.snapshots.is_empty())
     }
 }
 
-/// The segments of logs that end at `ends`, in order.
+/// Returns `(bucket, segment number)` for every segment in order, given the end of each bucket's log.
 pub(super) fn segments(ends: &[Position]) -> impl Iterator<Item = (u16, u64)> + '_ {
     (0..).zip(ends).flat_map(|(bucket, end)| (1..=end.last_segment()).map(move |it| (bucket, it)))
 }

@@ -75,7 +75,8 @@ impl Operator<'_> {
             let (line, verdict) =
                 (lines.next().unwrap_or_default(), if is_good { ", good" } else { ", bad" });
             let (line, lacking) = split_lacking(line);
-            // Verify the count only for an intact mirror, because the independent reader stops at corruption.
+            // Verify the reported number of trimmed events only if the backup is intact, because the simulator's log
+            // parser stops at corruption.
             if lacking > 0 && survey.corrupt.is_empty() {
                 let most = erasures::count_blank(&self.mirror, reference, snapshot)?;
                 output.require(lacking <= most, "check/lacking", || {
@@ -141,7 +142,8 @@ impl Operator<'_> {
         for path in named {
             let mark = path.strip_prefix(&mirror.dir).unwrap_or(path).with_extension("corrupt");
             let is_in_bucket = |name: &PathBuf| name.parent() == mark.parent();
-            // Expect no marker in a bucket without files, because its directory may have been removed.
+            // Expect no `.corrupt` marker file in a bucket without files, because the bucket's directory may have been
+            // removed.
             if found.keys().any(is_in_bucket) {
                 output
                     .require(mirror.durable().has(&mark), "check/marks", || format!("{mark:?}"))?;

@@ -87,7 +87,7 @@ impl Output {
         self.code == Some(code) && error.is_some_and(|(_, error)| error.contains(text))
     }
 
-    /// A violation that quotes this output.
+    /// Creates a violation whose message gives `expected` and the tool's actual exit code, stdout and stderr.
     pub(super) fn violation(&self, code: &str, expected: &str) -> Violation {
         let Self { code: exit, out, err, .. } = self;
         let detail =
@@ -115,7 +115,7 @@ impl Output {
         self.reports.iter().filter_map(|it| Some((it, progress(it)?))).collect()
     }
 
-    /// The last progress report of a verification: the bytes that were read, and the total.
+    /// Returns the bytes read and the total bytes from the tool's last `Verifying` progress report.
     pub(super) fn verified(&self) -> Option<(u64, u64)> {
         self.reports.iter().rev().find_map(|it| match it.report {
             Report::Verifying { bytes, total_bytes } => Some((bytes, total_bytes)),

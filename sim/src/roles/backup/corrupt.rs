@@ -1,4 +1,5 @@
-//! Changes a mirror between two commands: corrupts it anywhere, or rewrites its catalog into a rare but valid state.
+//! Modifies a backup directory between two commands: corrupts its files, or rewrites its catalog into a rare but valid
+//! state.
 
 use std::path::PathBuf;
 
@@ -10,7 +11,7 @@ use super::reference::{FRAME_HEADER_LEN, HEADER_LEN, Reference};
 use crate::roles::files::{View, encode, joined};
 use crate::roles::narrow;
 
-/// A change to a mirror.
+/// A corruption or other modification that the simulator applies to a backup directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Change {
@@ -32,7 +33,7 @@ pub enum Change {
     Foreign,
     /// The catalog is rewritten in the format of version 0.5.0.
     OldRelease,
-    /// The catalog gets so many old snapshots that it must soon be thinned out.
+    /// The catalog is filled with old snapshots, so that an upcoming backup exceeds `MAX_SNAPSHOTS` and must drop one.
     ManySnapshots,
     /// The newest snapshot moves into the future, as if the server's clock had been set back.
     FutureSnapshot,

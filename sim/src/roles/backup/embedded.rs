@@ -1,7 +1,8 @@
-//! Tests the library's backup functions with an embedded database as the origin.
+//! Tests the library's backup functions on an embedded database.
 //!
-//! Unlike a cluster, an embedded database has a single copy of its data, which the role can corrupt. A repair must then
-//! combine the intact frames of the origin and the mirror, or keep failing if the same frame is corrupt in both.
+//! Unlike a cluster, an embedded database has a single copy of its data, which the simulator can corrupt. Repairing the
+//! backup must then combine the intact frames of the database and of the backup, or keep failing if the same frame is
+//! corrupt in both.
 
 use sierradb::Database;
 use sierradb::backup::{BackupError, Pace, back_up, check, restore};
@@ -22,8 +23,8 @@ impl Operator<'_> {
         for ((bucket, log), end) in
             (0..).zip(&self.reference(&catalog.database).logs).zip(&catalog.logs)
         {
-            // Never corrupt the last frame: the backup compares it to confirm that the origin has not diverged from the
-            // mirror.
+            // Never corrupt the last frame, because a backup compares that frame to confirm that the database's log has
+            // not diverged from the backed-up log.
             frames.extend(
                 log.up_to(end.events)
                     .rev()
@@ -31,8 +32,8 @@ impl Operator<'_> {
                     .map(|it| ((bucket, it.at.segment), it.at.end - 1)),
             );
         }
-        // Exclude segments with removable events or removal notes, because the embedded database may redact or compact
-        // them at any time.
+        // Exclude segments that contain erasable events, or erasure and trim records, because the embedded database may
+        // redact or compact those segments at any time.
         let logs = (0..).zip(&self.reference(&catalog.database).logs);
         for (bucket, frame) in
             logs.flat_map(|(bucket, log)| log.frames.iter().map(move |it| (bucket, it)))

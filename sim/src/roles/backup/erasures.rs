@@ -1,4 +1,5 @@
-//! Checks that mirrors and restored directories contain no erased content, and that nothing else was redacted.
+//! Checks that backup directories and restored directories contain no erased content, and that nothing else was
+//! redacted.
 
 use super::catalog::{Position, Snapshot, segments};
 use super::reference::Reference;
@@ -10,8 +11,9 @@ use crate::roles::files::View;
 use crate::violation::{Checked, Violation, require};
 use crate::workload::stage::Stage;
 
-/// Checks that `dir` has no content erased by the tombstones of a mirror whose logs end at `ends`, and no unjustified
-/// redactions. `may_remain` allows erased content, for when the tool has warned that erasures may be missing.
+/// Checks that `dir` contains none of the content that the backed-up logs, up to `ends`, record as erased, and that
+/// every redaction in `dir` was requested. `may_remain` skips the first check, for when the tool has warned that it may
+/// have missed erasures.
 pub(super) fn check(
     stage: &Stage,
     code: &str,
@@ -42,7 +44,8 @@ pub(super) fn check(
     mandates::check_redacted(stage, redacted.into_iter())
 }
 
-/// Counts the events of a snapshot that have no content in the mirror, although the snapshot does not trim them.
+/// Counts the events of `snapshot` that are redacted in the backup directory but were not trimmed when the snapshot was
+/// taken.
 pub(super) fn count_blank(
     mirror: &View,
     reference: &Reference,

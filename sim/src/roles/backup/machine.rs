@@ -26,7 +26,7 @@ pub enum Mishap {
     Kill,
     /// A backup is killed or loses power while it applies tombstones, after it has added its snapshot to the catalog.
     CrashWhileErasing,
-    /// An operation takes more than a second, so that the tool saves and prints its progress.
+    /// A disk operation stalls for more than a second, which makes the tool save and print its progress.
     Stall,
     /// An operation stalls, and the power fails later.
     StallAndPowerLoss,
@@ -42,9 +42,10 @@ pub enum Mishap {
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Conditions {
     pub(super) mishap: Mishap,
-    /// About how many disk operations the tool performs.
+    /// The estimated number of disk operations that the tool performs, used to choose when the fault occurs.
     pub(super) operations: u64,
-    /// How many old bytes a backup re-reads, instead of the usual 64 MiB.
+    /// How many bytes of previously copied segments a backup re-reads to verify them. `None` keeps the default of 64
+    /// MiB.
     pub(super) reread_bytes: Option<u64>,
     /// The time after which the operator kills the tool.
     pub(super) patience_ms: Option<u64>,
@@ -169,7 +170,7 @@ pub(super) async fn with_io<T>(seat: &Seat, body: impl AsyncFnOnce(&Io) -> T) ->
     result
 }
 
-/// Wraps a machine's probe so that the role can set how many bytes a backup re-reads.
+/// A `Probe` that overrides the `backup.reread_bytes` tuning knob and forwards all other calls to `io`.
 struct Knobs {
     io: Io,
     reread_bytes: Option<u64>,

@@ -16,7 +16,7 @@ use crate::workload::stage::sleep_ms;
 /// How long the operator waits for a tool that needs a server.
 const PATIENCE_MS: u64 = 3_000;
 
-/// A reason to refuse a directory.
+/// A reason for which the backup or restore tool must refuse its target directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Mistake {
     /// Another process holds the directory lock.
@@ -46,7 +46,8 @@ impl Mistake {
         Self::Ahead,
     ];
 
-    /// Sets up this mistake in `dir`, and returns a substring of the expected error.
+    /// Makes `dir` unsuitable in the way that `self` describes, and returns a substring of the error that the tool must
+    /// report.
     fn prepare(
         self,
         dir: &View,

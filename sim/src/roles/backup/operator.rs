@@ -20,10 +20,11 @@ pub(super) struct Operator<'a> {
     pub(super) seat: &'a Seat,
     /// The directory that backups go to.
     pub(super) mirror: View,
-    /// The reference copy of each database, by id.
+    /// A known-good copy of each database's logs, keyed by database id.
     references: BTreeMap<String, Reference>,
     no_reference: Reference,
-    /// The era of each database, by id.
+    /// For each database id, the number of restores and recoveries (`Stage::era`) that had happened when the servers
+    /// used that id.
     pub(super) eras: BTreeMap<String, usize>,
     /// The ids of the restored databases.
     pub(super) restored_ids: BTreeSet<String>,
@@ -32,7 +33,7 @@ pub(super) struct Operator<'a> {
     directories: u64,
 }
 
-/// The result of comparing a mirror with the reference copy of the logs.
+/// The result of comparing a backup directory with a known-good copy of the logs.
 pub(super) struct Survey {
     pub(super) catalogs: Catalogs,
     /// The corrupt segments up to the newest snapshot.
@@ -45,7 +46,7 @@ pub(super) struct Survey {
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Start {
     pub(super) era: usize,
-    /// The logical time of the model.
+    /// The logical time (`Ledger::now`) at which the request or tool started.
     pub(super) tick: u64,
     pub(super) was_calm: bool,
     at_ms: u64,
@@ -108,7 +109,7 @@ pub(super) fn draw_member(seat: &Seat, draw: &mut Prng) -> usize {
 }
 
 impl Survey {
-    /// The catalog of a mirror that has a snapshot and no corruption.
+    /// Returns the backup's catalog if the backup has at least one snapshot and no corruption.
     pub(super) fn sound(&self) -> Option<&Catalog> {
         let is_sound = self.all_corrupt.is_empty() && self.catalogs.corrupt.is_empty();
         self.catalogs.finished().filter(|_| is_sound && !self.catalogs.is_spare)
@@ -129,7 +130,7 @@ impl<'a> Operator<'a> {
         }
     }
 
-    /// A directory that does not exist yet.
+    /// Returns a view of a new, unused path under `/<parent>`, without creating the directory.
     pub(super) fn new_directory(&mut self, parent: &str) -> View {
         self.directories += 1;
         View::new(&self.seat.host, format!("/{parent}/{}", self.directories))
@@ -170,7 +171,8 @@ impl<'a> Operator<'a> {
         reference.extend(&self.mirror, &catalog)
     }
 
-    /// Records `database` as the id of the servers' current database, and checks that each era has one distinct id.
+    /// Records `database` as the id of the servers' current database. Checks that the id changes with each restore or
+    /// recovery, and at no other time.
     pub(super) fn identify(&mut self, database: &str) -> Checked {
         let era = self.seat.stage.era();
         let is_consistent = self.eras.iter().all(|(id, it)| (id == database) == (*it == era));
@@ -181,7 +183,7 @@ impl<'a> Operator<'a> {
         Ok(())
     }
 
-    /// Returns the arguments for restoring the mirror into `dir` without accepting holes.
+    /// Returns the arguments for restoring the current backup into `dir`, without `--accept-hole`.
     pub(super) fn restore_args(&self, dir: &View, until: Option<u64>) -> RestoreArgs {
         let (target, dir) = (self.mirror.dir.clone(), dir.dir.clone());
         RestoreArgs { target, dir, until, accept_hole: false }
@@ -196,7 +198,7 @@ impl<'a> Operator<'a> {
         BackupArgs { target: target.dir.clone(), rate, check: false, server }
     }
 
-    /// Applies a change to the mirror, after a power loss has removed its unsynced data.
+    /// Cuts the power to discard unsynced data, then applies `change` to the backup directory.
     pub(super) fn change(&self, change: Change, draw: &mut Prng) {
         self.seat.host.power_loss();
         if let Some(catalog) = Catalogs::read(&self.mirror).usable {

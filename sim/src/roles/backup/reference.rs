@@ -19,7 +19,7 @@ pub(super) const FRAME_HEADER_LEN: u64 = 64;
 /// One frame of a log.
 pub(super) struct Frame {
     pub(super) at: Position,
-    /// The frame's events, which may be internal notes.
+    /// The frame's events. They are internal log records if `is_note` is set.
     pub(super) events: Vec<Seen>,
     pub(super) is_note: bool,
 }
@@ -37,7 +37,7 @@ pub(super) struct Reference {
     pub(super) logs: Vec<Log>,
 }
 
-/// A segment file of a mirror that differs from the reference.
+/// A segment file in the backup directory that differs from the known-good copy.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Corrupt {
     /// The bucket and the segment number.
@@ -221,7 +221,7 @@ impl Reference {
         self.logs.get(usize::from(bucket)).map_or(&[], |log| log.segment(number))
     }
 
-    /// The corrupt segments of a mirror whose logs end at `ends`, in order.
+    /// Returns the backup's corrupt segments in order, checking each bucket's log up to its position in `ends`.
     pub(super) fn corrupt_files(&self, mirror: &View, ends: &[Position]) -> Vec<Corrupt> {
         let compare = |file: (u16, u64)| {
             let bucket = usize::from(file.0);
@@ -248,17 +248,17 @@ impl Reference {
         })
     }
 
-    /// The frames of a snapshot, bucket by bucket.
+    /// Returns the frames of the snapshot whose per-bucket event counts are `counts`, bucket by bucket.
     pub(super) fn frames<'a>(&'a self, counts: &'a [u64]) -> impl Iterator<Item = &'a Frame> {
         self.logs.iter().zip(counts).flat_map(|(log, events)| log.up_to(*events))
     }
 
-    /// The events of a snapshot without its notes.
+    /// Returns the events of the snapshot whose per-bucket event counts are `counts`, without internal log records.
     pub(super) fn events<'a>(&'a self, counts: &'a [u64]) -> impl Iterator<Item = &'a Seen> {
         self.frames(counts).filter(|frame| !frame.is_note).flat_map(|frame| &frame.events)
     }
 
-    /// The notes of a snapshot.
+    /// Returns the internal log records of the snapshot whose per-bucket event counts are `counts`.
     pub(super) fn notes<'a>(&'a self, counts: &'a [u64]) -> impl Iterator<Item = &'a Seen> {
         self.frames(counts).filter(|frame| frame.is_note).flat_map(|frame| &frame.events)
     }

@@ -27,7 +27,7 @@ use crate::violation::{Checked, Violation, require};
 const STAGING: &str = "restore.partial";
 const ERASURES_HIDDEN: &str = "Corruption in the backup may hide erasures";
 
-/// One restore, and the state of the mirror that it reads.
+/// The arguments and target of one restore, and the state of the backup that it reads.
 pub(super) struct Job<'a> {
     pub(super) args: &'a RestoreArgs,
     pub(super) target: &'a View,
@@ -47,7 +47,7 @@ impl Operator<'_> {
         let until = draw.pick(recent).map(|it| it.time_ms + 1 - draw.below(3));
         let mut args = self.restore_args(&target, until.filter(|_| draw.chance(3, 5)));
         args.accept_hole = draw.chance(if survey.corrupt.is_empty() { 1 } else { 3 }, 4);
-        // A restore requires directory syncs, so inject a kill instead of disabling them.
+        // A restore cannot work without directory syncs, so replace the `NoDirectorySync` fault with a kill.
         let mishap = if mishap == Mishap::NoDirectorySync { Mishap::Kill } else { mishap };
         let foreign = target.contents();
         let is_complete = self.restore_until_done(&args, &target, mishap, draw).await?;
@@ -115,7 +115,8 @@ impl Operator<'_> {
         machine::run(self.seat, &View::new(&self.seat.host, "/none"), conditions, draw, tool).await
     }
 
-    /// Runs a restore, and repeats it if the mishap interrupts it. Returns whether the target is complete.
+    /// Runs a restore with the injected fault `mishap`, and reruns it if the fault interrupts it. Returns whether the
+    /// restore succeeded.
     async fn restore_until_done(
         &mut self,
         args: &RestoreArgs,
@@ -165,7 +166,7 @@ impl Operator<'_> {
         }
     }
 
-    /// Checks that an unfinished target does not open as a database.
+    /// Checks that a partly restored directory cannot be opened as a database.
     async fn require_closed(&self, job: &Job<'_>, has_exited: bool) -> Checked {
         let (dir, options) = (&job.target.dir, options_of(job.catalog));
         let opened = machine::with_io(self.seat, async |io: &Io| {
@@ -281,7 +282,8 @@ impl Operator<'_> {
             format!("expected {:?}, found {history:?}", loss.next_sequences)
         })?;
         self.check_manifest(catalog, &target)?;
-        // The manifest of an interrupted restore may not be durable.
+        // Check the manifest's feature flags only after a successful restore, because an interrupted restore may not
+        // have synced its manifest.
         let flags = required_flags(&target.host, &target.dir);
         require(flags == loss.flags || run.is_none(), "notes", "flag-not-restored", || {
             format!("the restored notes need {:?}, but the manifest requires {flags:?}", loss.flags)
@@ -398,7 +400,8 @@ fn require_no_snapshot(survey: &Survey, output: &Output) -> Checked {
     output.require(is_right, "too-early", || format!("the time of {first:?}"))
 }
 
-/// Checks that each log has exactly the bytes of the snapshot, and a single voter.
+/// Checks that each restored bucket's log has exactly the bytes of the snapshot, and that its state file makes this
+/// node the only voter.
 fn check_logs(job: &Job<'_>, target: &View, reference: &Reference) -> Checked {
     for ((bucket, log), events) in (0..).zip(&reference.logs).zip(&job.snapshot.events) {
         let (files, end) = (target.bucket(bucket), log.up_to(*events).next_back().map(|it| it.at));

@@ -29,7 +29,7 @@ pub(super) struct Loss {
     placeholders: BTreeMap<u16, Vec<u64>>,
     /// The number of lost events without a placeholder.
     missing: u64,
-    /// The feature flags that the remaining notes need.
+    /// The feature flags required by the internal log records that survived the restore.
     pub(super) flags: Flags,
 }
 
@@ -77,7 +77,8 @@ false => format!("{count} internal records of the server are affected"),
     }
 }
 
-/// Returns whether corruption may hide the end of the snapshot. The end of the newest snapshot is always known.
+/// Returns whether corruption may prevent the restore from finding where the chosen snapshot ends. This cannot happen
+/// for the newest snapshot, whose end the catalog records.
 pub(super) fn may_be_unlocatable(job: &Job<'_>, reference: &Reference) -> bool {
     let ends = job.catalog.logs.iter().zip(&job.snapshot.events);
     (0..).zip(ends).any(|(bucket, (end, events))| {
@@ -101,7 +102,8 @@ pub(super) fn check(
         .map(|it| (place(it), it))
         .collect();
     let mut loss = Loss::none(job, reference);
-    // Lost notes are replaced and reported like events, but the file `history` leaves their partitions out.
+    // Also track each bucket's hidden partition of internal log records, whose losses are replaced and reported like
+    // lost events. These entries are dropped below, because the `history` file omits hidden partitions.
     let partitions = loss.next_sequences.len();
     loss.next_sequences = vec![0; partitions + reference.logs.len()];
     let mut notes = Vec::new();
@@ -149,7 +151,7 @@ pub(super) fn check(
     Ok(loss)
 }
 
-/// The frames of a snapshot that are intact in the mirror, or have a flipped bit that can be corrected.
+/// Returns the frames of a snapshot that are intact in the backup, or have one flipped bit that a restore can correct.
 fn readable<'a>(log: &'a Log, mirror: &View, events: u64) -> Vec<&'a Frame> {
     let (mut files, mut readable, mut follows_intact) = (BTreeMap::new(), Vec::new(), true);
     for frame in log.up_to(events) {

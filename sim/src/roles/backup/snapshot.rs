@@ -1,8 +1,8 @@
-//! Compares a snapshot with the model.
+//! Compares a backup snapshot with the model.
 //!
 //! A snapshot must contain every event acknowledged before the snapshot began. If it contains event B, it must also
 //! contain every event acknowledged before B was sent. It must end at a transaction boundary. Its event counts include
-//! notes.
+//! internal log records.
 
 use super::operator::Start;
 use super::reference::Reference;
@@ -11,7 +11,7 @@ use crate::oracle::invention;
 use crate::violation::{Checked, require};
 use crate::workload::judge::World;
 
-/// The least number of events in each bucket that a snapshot must have if it begins now.
+/// Returns, for each bucket, the minimum number of events that a snapshot taken now must contain.
 pub(super) fn floors(world: &World) -> Vec<u64> {
     let ledger = world.ledger.borrow();
     let partitions = |bucket| (bucket..world.partitions).step_by(world.buckets.into());
@@ -26,7 +26,8 @@ pub(super) fn floors(world: &World) -> Vec<u64> {
     (0..world.buckets).map(floor).collect()
 }
 
-/// Checks the event counts of a snapshot against the [`floors`] from before it began.
+/// Checks that a snapshot's per-bucket event `counts` reach the minimums that [`floors`] returned before the snapshot
+/// began.
 pub(super) fn check_floors(counts: &[u64], floors: &[u64]) -> Checked {
     let is_enough = counts.iter().zip(floors).all(|(count, floor)| count >= floor);
     require(is_enough && counts.len() == floors.len(), "backup", "stale", || {
@@ -46,7 +47,8 @@ pub(super) fn pin(world: &World, seen: &Seen) -> Checked {
     world.event(&Seen { timestamp_ns, ..seen.clone() }).map(drop)
 }
 
-/// Checks a snapshot whose events are all in `reference`.
+/// Checks that the snapshot with the per-bucket event `counts` ends at transaction boundaries and is consistent across
+/// buckets. `reference` must contain all its events.
 pub(super) fn check(
     world: &World,
     reference: &Reference,

@@ -18,7 +18,7 @@ use crate::workload::stage::{now_ms, sleep_ms};
 /// The maximum duration in milliseconds, and the maximum number of appends, of a race between snapshots and appends.
 const RACE: (u64, u32) = (1_500, 40);
 
-/// The largest reply of `EBACKUP READ` that has more than one frame.
+/// Maximum size of an `EBACKUP READ` reply, unless the reply consists of a single larger frame.
 const MAX_READ_BYTES: usize = 512 << 10;
 
 /// A reply to `EBACKUP MOMENT`. It is checked later, once a backup has copied the events and revealed their log order.
@@ -28,7 +28,8 @@ pub(super) struct Moment {
     counts: Vec<u64>,
 }
 
-/// Takes snapshots while a client appends to the buckets in turn, each time after the previous acknowledgement.
+/// Takes snapshots with `EBACKUP MOMENT` while another client appends to the buckets round-robin, waiting for each
+/// acknowledgement before its next append.
 pub(super) async fn race(seat: &Seat, draw: &mut Prng) -> Result<Vec<Moment>, Violation> {
     let (world, is_over) = (&seat.stage.world, Cell::new(false));
     let bucket_of = |key: &u32| world.places.home_at(*key).partition % world.buckets;
@@ -99,8 +100,8 @@ fn wrong(request: &str, reply: &Value) -> Violation {
 }
 
 impl Operator<'_> {
-    /// Checks an `EBACKUP MOMENT` snapshot against the model. Does nothing unless the snapshot is from the current era
-    /// and a backup has copied all its events.
+    /// Checks an `EBACKUP MOMENT` snapshot against the model. Does nothing if the database has been restored or
+    /// recovered since, or if no backup has copied all of the snapshot's events.
     pub(super) fn check_moment(&mut self, moment: &Moment) -> Checked {
         if moment.start.era != self.seat.stage.era() {
             return Ok(());
@@ -162,7 +163,8 @@ impl Operator<'_> {
         for (request, expected) in (0..4).filter_map(|_| draw.pick(&refused)) {
             match ask(seat, &mut link, request).await {
                 Some(Value::Error { code, .. }) if code == *expected => {}
-                // A node without a replica cannot tell a missing entry from an unreachable replica.
+                // Accept `CLUSTERDOWN` in place of `READERR`, because a node that does not store the bucket cannot
+                // distinguish a missing entry from an unreachable replica.
                 Some(Value::Error { code: ErrorCode::ClusterDown, .. })
                     if *expected == ErrorCode::ReadErr && may_lack_replicas(seat) =>
                 {
@@ -187,7 +189,8 @@ fn may_lack_replicas(seat: &Seat) -> bool {
     fleet.has_changed() || fleet.factor.get() < seat.spec().settings.nodes
 }
 
-/// Returns whether a reply consists of whole frames of `log`, starting at `first`. Only known frames are compared.
+/// Returns whether an `EBACKUP READ` reply consists of whole frames of `log`, starting at `first`. Bytes beyond the end
+/// of `log` are not checked.
 fn has_frames(reply: &Value, log: &Log, mirror: &View, first: &Frame) -> bool {
     let Ok([segment, Value::Bulk(bytes)]) = reply.items() else { return false };
     let bytes = &mut bytes.to_vec();

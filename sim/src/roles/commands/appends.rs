@@ -36,7 +36,7 @@ pub(super) struct Append {
     is_new: bool,
 }
 
-/// The partition key and the events of an append.
+/// Returns the partition key and the events of an `EAPPEND` or `EMAPPEND`, or `None` for any other command.
 pub(super) fn events_of(command: &Command) -> Option<(Uuid, &[AppendEvent])> {
     match command {
         Command::EAppend(it) => {
@@ -212,7 +212,8 @@ impl Client<'_> {
         };
         let Some(events) = self.judge_outcome(pending, reply)? else { return Ok(()) };
         let repeated = reply.read("repeated", Value::boolean)?;
-        // A cluster node may retry a write internally.
+        // Only a single server must report a first attempt as not `repeated`, because a cluster node may retry a write
+        // internally.
         let is_only = self.world.ledger.borrow().op(append.attempt.op).attempts == 1
             && self.is_single_server();
         ensure(if repeated { !is_only } else { !append.attempt.was_stored }, "repeated", || {
@@ -337,7 +338,8 @@ impl Client<'_> {
         Some(Refusal::ForeignKey { stream_id, expected, got })
     }
 
-    /// Classifies an error. Returns `None` if neither the log nor a fault explains it.
+    /// Classifies the error reply to an append. Returns `None` if neither the stored events nor an injected fault can
+    /// justify the error.
     fn explain(
         &self,
         pending: &Pending,
@@ -379,7 +381,8 @@ impl Client<'_> {
                             expected != got
                                 && *error == refused(&Refusal::OtherPartitionKey { expected, got })
                         }
-                        // An append that is not committed yet may have started the stream.
+                        // The stream's partition key is unknown, because an uncommitted append may have created the
+                        // stream. Accept any key mismatch error.
                         None => shown(error).contains("partition key must be the same"),
                     }
                 };

@@ -36,11 +36,12 @@ pub(super) struct Pending {
     pub(super) command: Result<AnyCommand, ParseError>,
     pub(super) sent_ms: u64,
     pub(super) floors: Ends,
-    /// For each bucket, the number of removal notes that the reply must reflect.
+    /// For each bucket, the number of erasure and trim records that the reply must reflect.
     pub(super) removals: Floors,
     /// The append that the request performs, if any.
     pub(super) append: Option<Append>,
-    /// The pending permission check, if a limited user sent the request.
+    /// The data for checking the reply against the user's ACL rules, if a user with restricted permissions sent the
+    /// request.
     pub(super) ticket: Option<Ticket>,
     /// For `EACK`, the number of events that the subscription had delivered when the request was sent.
     pub(super) received: u64,
@@ -49,7 +50,7 @@ pub(super) struct Pending {
     pub(super) confirmations: Vec<Value>,
 }
 
-/// The client of the `commands` role. It has at most one connection at a time.
+/// The simulated client that tests every command. It has at most one connection at a time.
 pub(super) struct Client<'a> {
     pub(super) seat: &'a Seat,
     pub(super) world: &'a World,
@@ -110,8 +111,8 @@ impl<'a> Client<'a> {
         self.connections += 1;
         let limited = draw.pick(&stage.rights.logins(machine)).cloned();
         let limited = limited.filter(|_| draw.chance(1, 3));
-        // Login failures are checked by the `users` role, not here. Without a login, `PING` detects whether the server
-        // has reached its client limit.
+        // Send `AUTH`, or `PING` if no login is needed, and give up on any error, such as the server's client limit.
+        // Login failures are checked in `roles::users`, not here.
         let first = match limited.clone().or_else(|| stage.login.clone()) {
             Some((user, password)) => vec!["AUTH".into(), user.into(), password.into()],
             None => words("PING"),
@@ -125,7 +126,7 @@ impl<'a> Client<'a> {
         self.flush().await
     }
 
-    /// A numeric setting of the server.
+    /// Returns the connected server's setting `key` as a number.
     pub(super) fn setting(&self, key: &str) -> Option<u64> {
         self.settings.get(key)?.parse().ok()
     }
@@ -141,7 +142,7 @@ impl<'a> Client<'a> {
         }
     }
 
-    /// Adds a request to the pipeline. An append must be registered by the caller.
+    /// Adds a request to the pipeline. For an append, the caller must set `append` on the returned entry.
     pub(super) fn push(&mut self, draw: &mut Prng, request: Vec<Bytes>) -> Option<&mut Pending> {
         let (stage, machine) = (&self.seat.stage, self.link.as_ref()?.machine);
         table::record(&mut stage.sent.borrow_mut(), &request);
@@ -295,7 +296,8 @@ impl<'a> Client<'a> {
         self.link.as_ref().is_some_and(|link| self.is_calm_since(link.since_ms))
     }
 
-    /// Whether the faults had ended and the cluster had settled at `ms`, and nothing has disturbed it since.
+    /// Returns whether the fault phase had ended and the cluster had recovered by time `ms`, and the cluster has been
+    /// healthy ever since.
     pub(super) fn is_calm_since(&self, ms: u64) -> bool {
         let since = self.seat.fleet().calm_since_ms();
         ms >= self.seat.spec().settings.faults_ms

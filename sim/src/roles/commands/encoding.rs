@@ -7,7 +7,7 @@ use sierradb_protocol::{ErrorCode, Value};
 use super::pick;
 use super::replies::error;
 
-/// The longest request that is written inline.
+/// Only requests shorter than this may be encoded as inline commands instead of RESP arrays.
 const INLINE_BYTES: usize = 2_000;
 
 /// The longest line that a server accepts.
@@ -87,7 +87,7 @@ pub(super) fn garbage(draw: &mut Prng, limit: u64) -> (Vec<u8>, Option<Value>) {
     (bytes.into_bytes(), Some(error(ErrorCode::Err, &format!("Protocol error: {text}"))))
 }
 
-/// Makes a mistake in a request: an argument is missing, repeated, superfluous or invalid.
+/// Modifies `request` at random so that an argument is missing, repeated, superfluous or invalid.
 pub(super) fn garble(draw: &mut Prng, request: &mut Vec<Bytes>) {
     let at = super::narrow(draw.below(request.len() as u64));
     let long = "x".repeat(256);

@@ -91,7 +91,8 @@ impl Client<'_> {
         self.check_waited(pending, command.block_ms.filter(|_| found.must_wait()), false)
     }
 
-    /// Checks a filtered page, and returns the ranges of the partitions that it covers.
+    /// Checks the reply to a filtered `EREAD` or `EALL`, and returns the sequence range that it covers in each
+    /// partition.
     fn check_found(
         &self,
         wanted: &Wanted,
@@ -143,7 +144,8 @@ impl Client<'_> {
 }
 
 impl FilteredReply {
-    /// Returns whether a blocking read may give this reply only after its timeout.
+    /// Returns whether the reply is empty although events were requested, in which case a blocking read must have
+    /// waited for its full timeout.
     fn must_wait(&self) -> bool {
         self.events.is_empty() && self.count > 0
     }

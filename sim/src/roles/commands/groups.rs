@@ -44,7 +44,7 @@ impl Client<'_> {
         ensure(is_right, "group", || shown(value))
     }
 
-    /// Returns whether a fault explains this error of a command that writes a note.
+    /// Returns whether an injected fault can explain this error from a command that writes an internal log record.
     pub(super) fn may_fail_to_write(&self, pending: &Pending, code: ErrorCode, text: &str) -> bool {
         let is_calm = self.is_calm_since(pending.sent_ms);
         match code {

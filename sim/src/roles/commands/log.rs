@@ -34,7 +34,7 @@ pub(super) struct Source {
     pub(super) stream: Option<Bytes>,
 }
 
-/// Sources with their start positions. `None` is `LATEST`.
+/// The streams or partitions to read, each with its start position. A position of `None` means `LATEST`.
 pub(super) type Starts = Vec<(Source, Option<u64>)>;
 
 /// The oldest and newest log states that a reply may reflect.
@@ -46,7 +46,7 @@ pub(super) struct Bounds {
     /// The upper bound for each partition: the end of the durable log, or the first event of a later append in the same
     /// pipeline.
     pub(super) ceilings: Ends,
-    /// The removal notes that were acknowledged when the request was sent.
+    /// For each bucket, the number of erasure and trim records that had been acknowledged when the request was sent.
     pub(super) removals: Floors,
     /// Whether the reply must be complete, because no fault can have prevented the server from reading a stream or
     /// partition.
@@ -54,7 +54,7 @@ pub(super) struct Bounds {
 }
 
 impl Bounds {
-    /// Returns the checker for a read of a partition that has removals.
+    /// Returns a checker for a read of the partition of `source` that allows for erased and trimmed events.
     pub(super) fn read<'a>(&'a self, ghost: &'a Ghost, source: &Source) -> Read<'a> {
         Read { ghost, floors: &self.removals, partition: source.partition, stream: None }
     }
@@ -76,8 +76,8 @@ impl Source {
         Self { partition, stream: Some(id.to_bytes()) }
     }
 
-    /// Returns whether the source has erased or trimmed events. Always false for a stream, because this role reads no
-    /// removable streams.
+    /// Returns whether this partition has erased or trimmed events. Always false for a stream, because this client
+    /// reads no streams that can be erased or trimmed.
     pub(super) fn has_removals(&self, world: &World) -> bool {
         self.stream.is_none() && world.ghost.borrow().removals.affects(self.partition)
     }
@@ -94,14 +94,15 @@ impl Source {
         ghost.events().get(id).cloned()
     }
 
-    /// Returns the source's number of events when the partitions end at `ends`.
+    /// Returns how many events this stream or partition has if each partition is cut off at its length in `ends`.
     pub(super) fn end(&self, world: &World, ends: &Ends) -> u64 {
         let (ghost, end) = (world.ghost.borrow(), ends.get(&self.partition).copied().unwrap_or(0));
         let is_before = |id: &u128| ghost.events().get(id).is_some_and(|it| it.sequence < end);
         ghost.ids_of(self.partition, self.stream.as_ref()).partition_point(is_before) as u64
     }
 
-    /// The position of an event, if the event belongs to this source.
+    /// Returns the version of `seen` in this stream or its sequence in this partition, or `None` if the event belongs
+    /// elsewhere.
     pub(super) fn position(&self, seen: &Seen) -> Option<u64> {
         match &self.stream {
             _ if seen.partition != self.partition => None,

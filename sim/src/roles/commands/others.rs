@@ -103,8 +103,8 @@ impl Client<'_> {
         Reply { dialect, ..reply }.is("hello", Value::Map(fields.collect()))
     }
 
-    /// Checks and returns the `read_prefixes` field of a limited user's `HELLO` reply. The prefixes may come in any
-    /// order.
+    /// Checks and returns the `read_prefixes` field that `HELLO` reports to a user with restricted permissions. The
+    /// prefixes may come in any order.
     fn judge_prefixes<'r>(&self, reply: Reply<'r>) -> Result<Option<&'r Value>, Violation> {
         let (Some(user), Some(link)) = (&self.session.user, &self.link) else { return Ok(None) };
         let entry = reply.field("read_prefixes");

@@ -15,7 +15,7 @@ use crate::workload::stage::now_ms;
 /// The longest time for which a read blocks if its position is beyond the end of the log.
 const AHEAD_WAIT_MS: u64 = 1_000;
 
-/// The size that the marker of an erased event adds to a reply.
+/// Number of bytes that an event's `erased` flag adds to the size of a reply.
 const MARKER_BYTES: u64 = 4;
 
 impl Client<'_> {
@@ -33,8 +33,8 @@ impl Client<'_> {
         ensure(len <= count && (len <= 1 || bytes <= max_bytes), "page-size", || {
             format!("got {len} events with {bytes} bytes; the limits are {count} and {max_bytes}")
         })?;
-        // Each erased event adds a marker to the reply size. The next event, which did not fit, may come after a run of
-        // trimmed events.
+        // Include the `erased` flags in the reply size. Then look for a following event that would not have fitted,
+        // skipping over events that may be trimmed.
         let bytes = bytes + MARKER_BYTES * (events.iter().filter(|it| it.is_erased).count() as u64);
         let ghost = self.world.ghost.borrow();
         let window = ghost.removals.window();
@@ -82,7 +82,8 @@ impl Client<'_> {
                     && found.iter().copied().eq(first..*next)
                     && (found.is_empty() || *next <= most)
             };
-            // A stream that is listed with two keys of one partition is delivered twice.
+            // Skip the check if the request lists one stream twice, under two keys of the same partition, because its
+            // events are then delivered twice.
             let is_repeated = starts.iter().filter(|it| it.0 == *source).count() > 1;
             if is_repeated {
                 return Ok(true);
@@ -215,8 +216,8 @@ impl Client<'_> {
         reply.is_refusal(&Refusal::CursorAhead { partition, next, end }).map(|()| None)
     }
 
-    /// Checks the format of a paged reply, whose expected list field is built by `items`. Returns the reply's cursor
-    /// without its integrity seal, and `has_more`.
+    /// Checks the format of an `EALL` or `ESTREAMS` reply. `items` builds the expected list of events or streams.
+    /// Returns the reply's cursor without its checksum, and `has_more`.
     pub(super) fn read_page(
         &mut self,
         reply: Reply<'_>,

@@ -272,7 +272,7 @@ impl Client<'_> {
         (positions, is_cut)
     }
 
-    /// The positions that a scan returns if `source` has `end` events, and whether there are more.
+    /// Returns the positions that `scan` should return if `source` has `end` events, and the expected `has_more`.
     fn scanned(&self, source: &Source, scan: Scan, end: u64) -> (Vec<u64>, bool) {
         let mut left = scan.range.first()..end.min(scan.range.last().saturating_add(1));
         let (mut positions, mut bytes, limit) = (Vec::new(), 0, self.reply_limit());
@@ -299,7 +299,7 @@ fn event_of_row(stored: Seen, row: &Value, fields: FieldList) -> Option<Seen> {
     (event_row(&seen, fields) == *row).then_some(seen)
 }
 
-/// The reply to `ESINFO`.
+/// Returns the expected `ESINFO` reply for a stream with the given first and last events.
 fn description(first: &Seen, last: &Seen) -> Value {
     map([
         ("stream_id", bulk(&last.stream)),

@@ -31,8 +31,8 @@ impl Client<'_> {
             {
                 !self.is_calm_since(pending.sent_ms)
             }
-            // Deleting a rule first waits for earlier notes to be resolved. That may require a write, which can fail on
-            // a faulty disk.
+            // `ERETAIN DELETE` first waits until the outcome of earlier internal log writes is known. That may require
+            // another write, which can fail on a faulty disk.
             (
                 AnyCommand::ERetain(ERetain::Delete(_)),
                 Value::Error { code: ErrorCode::MisConf | ErrorCode::WriteErr, .. },

@@ -13,13 +13,13 @@ use crate::violation::{Checked, Violation, require};
 use crate::workload::answer;
 use crate::workload::judge::World;
 
-/// The names of sources, each with a position.
+/// Pairs of a stream id or partition number, and a position in that stream or partition.
 type Positions = Vec<(Bytes, u64)>;
 
 /// The protocol of a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(super) enum Dialect {
-    /// RESP2 without a `HELLO 2`.
+    /// RESP2 by default, because the client has not chosen a version with `HELLO`.
     #[default]
     Unasked,
     Resp2,
@@ -34,7 +34,7 @@ pub(super) struct Reply<'a> {
 }
 
 impl<'a> Reply<'a> {
-    /// Requires that the reply is `expected`, which is given in RESP3.
+    /// Checks that the reply equals `expected`. Pass `expected` in RESP3 form; it is converted for a RESP2 connection.
     pub(super) fn is(self, code: &str, expected: Value) -> Checked {
         let expected = if self.dialect == Dialect::Resp3 { expected } else { resp2(expected) };
         ensure(*self.value == expected, code, || {
@@ -179,7 +179,7 @@ fn resp2(value: Value) -> Value {
     }
 }
 
-/// The entries of a map from names to positions, in either protocol.
+/// Parses a map from stream ids or partition numbers to positions, encoded as a RESP3 map or a flat RESP2 array.
 pub(super) fn positions(value: &Value) -> Option<Vec<(Bytes, u64)>> {
     let entry =
         |name: &Value, position: &Value| Some((name.bytes().ok()?, position.number().ok()?));
@@ -210,7 +210,7 @@ pub(super) fn uuid(id: u128) -> Value {
     Value::Simple(Uuid::from_u128(id).to_string())
 }
 
-/// An error reply. The server replaces control characters in its text.
+/// Builds an expected error reply. Like the server, it replaces control characters in `text` with spaces.
 pub(super) fn error(code: ErrorCode, text: &str) -> Value {
     Value::Error { code, text: text.replace(|it: char| it.is_ascii_control(), " ") }
 }

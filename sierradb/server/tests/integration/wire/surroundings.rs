@@ -27,7 +27,7 @@ fn mode_of(path: &Path) -> u32 {
     path.metadata().unwrap().permissions().mode() & 0o777
 }
 
-/// An ACL that gives the owner and `user` these permissions, and nothing to the owning group and others.
+/// Encodes a POSIX ACL that grants `permissions` to the file's owner and to `user`, and nothing to anyone else.
 fn acl_for(user: u32, permissions: u16) -> Vec<u8> {
     let none = u32::MAX;
     let entries = [

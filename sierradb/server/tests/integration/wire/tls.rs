@@ -28,7 +28,7 @@ impl Authority {
         Self(issuer)
     }
 
-    /// Writes `<name>.crt` and `<name>.key`, for 127.0.0.1.
+    /// Issues a certificate for 127.0.0.1, and writes it to `<name>.crt` and its private key to `<name>.key`.
     fn sign(&self, dir: &Path, name: &str) {
         self.sign_for_years(dir, name, 2000..4000);
     }
@@ -249,7 +249,8 @@ fn follow_advice(dir: &Path, message: &str) {
 #[test]
 fn certificates_without_extensions_work_if_the_ca_has_signed_them() {
     let dir = &TestDir::new();
-    // OpenSSL before 3.2 signs these as version 1 certificates. The two CAs have the same name.
+    // OpenSSL before 3.2 issues `server.crt` and `forged.crt` as X.509 version 1 certificates, which have no
+    // extensions. Their two CAs have the same name, so only the signature identifies the issuer.
     openssl(
         dir,
         &[
@@ -281,7 +282,8 @@ fn unsupported_tls_key_error_suggests_a_working_fix_and_combined_pem_files_load(
     assert!(line.contains("server.key") && line.contains("P-521"), "{line}");
     follow_advice(dir, &line);
 
-    // Another certificate comes first, and no file ends with a newline.
+    // Concatenate an unrelated certificate, the server's key and the server's certificate into one PEM file, with no
+    // newlines between them.
     Authority::new(dir, "ca");
     let read = |name| std::fs::read_to_string(dir.join(name)).unwrap().trim_end().to_owned();
     let joined = ["ca.crt", "server.key", "server.crt"].map(read).concat();

@@ -1,4 +1,4 @@
-//! MULTI … EXEC: one transaction, all or nothing.
+//! Tests that the appends between `MULTI` and `EXEC` form one atomic transaction.
 
 use sierradb_protocol::Value;
 

@@ -14,7 +14,7 @@ use crate::resp::{Client, Fields, integer, text};
 use crate::simulated::simulate;
 use crate::wire::harness::{TestServer, connected};
 
-/// Returns a command that runs a tool against `server`.
+/// Returns a `Command` that runs the `sierradb` binary with the arguments `words` against `server`.
 pub(crate) fn tool(server: &TestServer, dir: &Path, words: &[&str]) -> Command {
     let mut tool = command(dir, words);
     tool.args(["--server", &server.addr().to_string()]).stdin(Stdio::piped());
@@ -146,7 +146,7 @@ fn importing_a_later_dump_after_an_earlier_one_keeps_partition_order() {
 }
 
 #[test]
-fn import_sorts_nearby_lines_by_stream_version() {
+fn import_sorts_out_of_order_lines_of_a_small_file_by_stream_version() {
     let (old, new) = (TestServer::start(), TestServer::start());
     let mut client = old.resp3();
     (0..300).for_each(|nth| drop(client.call(&format!("EAPPEND s{} E PAYLOAD {nth}", nth % 2))));
@@ -336,7 +336,7 @@ fn an_import_resumes_after_the_tool_or_the_server_is_killed() {
 }
 
 #[test]
-fn a_dump_ends_all_partitions_at_the_same_point_in_time() {
+fn dump_during_appends_uses_the_same_cutoff_time_for_all_partitions() {
     let (server, mut client) = connected();
     // `my-stream` and `orders` are in partitions 6 and 31. Fill a partition in between, so that the dump reaches the
     // two streams at different times.

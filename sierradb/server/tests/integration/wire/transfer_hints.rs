@@ -13,7 +13,7 @@ fn lines(fields: impl IntoIterator<Item = String>) -> String {
 }
 
 #[test]
-fn an_import_warns_once_if_streams_are_newest_first() {
+fn import_warns_once_if_the_file_lists_events_newest_first() {
     let server = TestServer::start();
     let versions = |order: [u8; 3]| lines(order.map(|it| format!("\"stream_version\":{it}")));
     let said = import(&server, &versions([9, 8, 7]), &["--renumber"]).stderr;

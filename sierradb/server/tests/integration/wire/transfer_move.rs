@@ -44,7 +44,8 @@ fn features(server: &TestServer) -> String {
     server.resp3().info("server", "features")
 }
 
-/// The data that moving a database must preserve. It is read with commands, not with `dump`.
+/// The streams and events that a dump and import must preserve. Tests fetch them with read commands, so that the
+/// comparison does not depend on `dump`.
 #[derive(Debug, PartialEq)]
 struct Contents {
     /// The first visible version and the last version, by stream id and key.
@@ -105,7 +106,7 @@ fn save_snapshot(client: &SierraClient, account: &str) {
 #[derive(Debug, Clone)]
 enum Step {
     Append(u8),
-    /// A transaction on two streams with a chosen key.
+    /// Appends to two streams in one transaction, with an explicit partition key.
     Write {
         key: u8,
         tags: u8,

@@ -221,7 +221,7 @@ fn losing_the_users_file_does_not_grant_everyone_access() {
     owner.ok("ACL SAVE");
     drop(server);
 
-    // A directory from an older release has no `users.required` marker.
+    // Remove the `users.required` marker file, to simulate a data directory from an older release.
     std::fs::remove_file(dir.join("data/users.required")).unwrap();
     assert!(Process::start(dir, &[]).connect().refused("PING").starts_with("NOAUTH "));
     std::fs::remove_file(&file).unwrap();
@@ -239,7 +239,7 @@ fn losing_the_users_file_does_not_grant_everyone_access() {
 }
 
 #[test]
-fn subscribing_requires_the_pubsub_category_and_is_denied_by_revoking_read() {
+fn acl_denies_subscribing_if_pubsub_is_not_granted_or_read_is_revoked() {
     let (server, mut owner) = connected_with(
         "auth.users = \"user reader on nopass ~* ~old-* +@read\\nuser follower on nopass ~* +@pubsub\"",
     );
@@ -259,7 +259,7 @@ fn subscribing_requires_the_pubsub_category_and_is_denied_by_revoking_read() {
 }
 
 #[test]
-fn eget_and_the_logs_reveal_only_streams_that_the_user_may_read() {
+fn eget_slowlog_and_acl_log_reveal_only_streams_that_the_user_may_read() {
     let (mut server, mut owner) = connected();
     let mut partitions = std::collections::BTreeSet::new();
     for name in ["ann", "bob", "cy", "dee"] {

@@ -1,4 +1,4 @@
-//! Drives one run of the members lane, and each boot of its machines.
+//! Runs one simulation of membership changes, including each boot of its machines.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,7 +23,7 @@ use crate::lane::replica::{self, Insight, ReplicaSpec, Seat};
 use crate::oracle::members::{Members, machine_of};
 use crate::violation::{Checked, Violation, require};
 
-/// Interval between polls of the disks and of each node's view.
+/// Interval between polls of the disks and of each node's view of the cluster membership.
 const LOOK: Duration = Duration::from_millis(100);
 
 /// The number of events that a sole founding node stores as a standalone server before it forms a cluster, unless a
@@ -39,7 +39,7 @@ pub(super) struct Course {
     pub(super) views: RefCell<BTreeMap<NodeId, View>>,
     /// All nodes that any node has ever listed as cluster members.
     known: RefCell<BTreeSet<NodeId>>,
-    /// When the disks were read last.
+    /// The simulated time at which the membership checker last read the disks.
     looked_ms: Cell<u64>,
     lives: Cell<u64>,
     machines: RefCell<Vec<SimHost>>,
@@ -50,7 +50,7 @@ pub fn settings(seed: u64) -> String {
     format!("{:?}", Story::draw(seed))
 }
 
-/// Runs one simulation of the lane `members` for `seed`.
+/// Runs the simulation of membership changes for `seed`.
 pub fn run(seed: u64, mutants: &BTreeSet<String>) -> Outcome {
     let story = Story::draw(seed);
     let spec = ReplicaSpec { mutants: mutants.clone(), ..story.spec.clone() };
@@ -208,7 +208,8 @@ impl Course {
         Node::start(seat.io.clone(), seat.link.clone(), options).await
     }
 
-    /// Returns the startup mode of a machine, or `None` while it should not start.
+    /// Returns how node `own` should start (alone, as one of several founders, or by joining), or `None` if it must not
+    /// start now.
     fn beginning(&self, own: NodeId, is_member: bool) -> Option<Beginning> {
         let (Story { sizes, founders, spec, .. }, operator) = (&self.story, self.operator.borrow());
         let fate = Some(&operator.fate).filter(|_| self.victim() == Some(own));
@@ -266,7 +267,8 @@ impl Course {
         });
     }
 
-    /// Periodically records the node's view and checks the disks. Never returns.
+    /// Periodically records the node's view of the cluster, and checks the membership state stored on all disks. Never
+    /// returns.
     async fn observe(&self, seat: &Seat, node: &Node, followed: &[Cell<u64>]) {
         loop {
             let view = View::of(node, followed.iter().map(Cell::get).collect());

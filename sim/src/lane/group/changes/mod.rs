@@ -1,6 +1,6 @@
-//! The lane `members`: the nodes, clients and faults of the lane `replica`, while an operator adds, drains and removes
-//! nodes, and replaces a lost disk. At the end, every bucket must be on its assigned nodes and contain all acknowledged
-//! events.
+//! Simulates membership changes (`--lane members`). It uses the nodes, clients and faults of the replication
+//! simulation, while an operator adds, drains and removes nodes, and replaces a lost disk. At the end, every bucket
+//! must be on its assigned nodes and contain all acknowledged events.
 
 mod course;
 mod operator;

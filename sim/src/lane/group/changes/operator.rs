@@ -1,4 +1,5 @@
-//! The simulated operator of the members lane, and the loss of one machine's state, disk or process.
+//! Simulates an operator who changes the cluster membership, and injects one machine failure: lost state files, a lost
+//! disk, or a permanent shutdown.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -24,10 +25,10 @@ const CLAIM_MS: u64 = 3_000;
 /// How long a machine runs on its old disk when that disk is put back after a replacement.
 const RETURN_MS: u64 = 3_000;
 
-/// The files of a machine.
+/// The path and contents of every file on a machine.
 type Files = Vec<(PathBuf, Vec<u8>)>;
 
-/// The operator's progress.
+/// The progress of the simulated operator's commands and of the injected machine failure.
 #[derive(Default)]
 pub(super) struct Operator {
     /// For each operator command, by index, the time until which a node has reserved it for execution. It is `u64::MAX`
@@ -50,7 +51,8 @@ pub(super) enum Fate {
     /// The disk is wiped, and the node awaits admission. The value is the old disk's files, if they will be put back
     /// later.
     Emptied(Option<Files>),
-    /// The old disk will be reinstalled at the next start.
+    /// The disk has been replaced. The value is the old disk's files, which will be put back when the machine next
+    /// starts.
     Replaced(Files),
     /// The old disk is installed until the given time. The files are those of the new disk, to be restored afterwards.
     Returned(u64, Files),
@@ -85,8 +87,8 @@ impl Course {
         }
     }
 
-    /// Reserves and returns the operator commands that are due. Each waits for all earlier commands to finish, except
-    /// joins.
+    /// Reserves and returns the operator commands that are due. A join is due at its scheduled time. Any other command
+    /// must also wait until all earlier commands have finished.
     fn claim(&self, now_ms: u64) -> Vec<(usize, Wish)> {
         let claims = &mut self.operator.borrow_mut().claims;
         let (mut due, mut is_first) = (Vec::new(), true);
@@ -129,7 +131,7 @@ impl Course {
         })
     }
 
-    /// Admits the victim's wiped disk as the replacement for its old one.
+    /// Asks the cluster, through `node`, to readmit the node whose disk was wiped.
     async fn replace(&self, node: &Node) {
         let is_due = matches!(self.operator.borrow().fate, Fate::Emptied(_));
         let Some(victim) = self.victim().filter(|victim| is_due && *victim != node.id()) else {
@@ -138,7 +140,7 @@ impl Course {
         let told = node.admit_as(victim, Uuid::from_u64_pair(0xd2, 0));
         match told {
             Ok(welcome) => self.operator.borrow_mut().stand_in = Some(welcome),
-            // The victim has been removed from the cluster in the meantime.
+            // The node whose disk was wiped has been removed from the cluster in the meantime.
             Err(_) if self.is_forgotten(victim) => {
                 return self.operator.borrow_mut().fate = Fate::Dead;
             }
@@ -161,7 +163,8 @@ impl Course {
         }
     }
 
-    /// Returns whether the machine of `seat` must restart for the next stage of its failure.
+    /// Returns whether this node's machine must restart so that its injected failure can advance to the next stage (see
+    /// `Fate`).
     pub(super) fn is_restart_due(&self, seat: &Seat) -> bool {
         self.victim() == Some(seat.link.local())
             && match self.operator.borrow().fate {
@@ -177,8 +180,8 @@ impl Course {
         is_time && !seat.calm.is_cancelled() && self.is_redundant(&seat.machines)
     }
 
-    /// Advances the injected machine failure by one stage, if it targets the machine of `seat`. Called before the node
-    /// starts.
+    /// Advances the injected machine failure to its next stage (see `Fate`), if it targets the machine that is booting.
+    /// Called before the node starts.
     pub(super) fn strike(&self, seat: &Seat) {
         let Some((number, _, blow)) = self.story.blow else { return };
         let is_victim = self.victim() == Some(seat.link.local());

@@ -19,7 +19,7 @@ use crate::violation::{Checked, Violation, require};
 #[derive(Debug, Clone)]
 pub(super) struct View {
     pub(super) states: BTreeMap<NodeId, NodeState>,
-    /// The target nodes of each bucket.
+    /// For each bucket, the nodes that are assigned to store it.
     wish: Vec<Vec<NodeId>>,
     /// The bucket moves in progress.
     moves: Vec<(u16, Stage, u32)>,
@@ -87,8 +87,8 @@ impl Course {
             .try_for_each(|(bucket, wish)| self.require_placed(bucket, wish, views))
     }
 
-    /// Checks that the nodes in `wish` hold the bucket with matching membership, and that no other running node holds
-    /// it.
+    /// Checks that, among the running nodes, exactly those in `wish` store the bucket, and that each of them lists
+    /// `wish` as the bucket's members.
     fn require_placed(
         &self,
         bucket: u16,

@@ -1,4 +1,4 @@
-//! Generates the membership changes and machine losses of a seed.
+//! Generates a simulation's membership changes and machine failure from its seed.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use crate::link::queue::Weather;
 use crate::nemesis::act::{Act, Moment, Scheduled};
 use crate::nemesis::replicas::{play, rotten_play};
 
-/// Coverage marks at which a crash interrupts a membership change.
+/// Names of the instrumented code locations at which a crash would interrupt a membership change.
 const DELICATE: [&str; 5] = [
     "replica.change_noted",
     "replica.change_noted",
@@ -19,7 +19,7 @@ const DELICATE: [&str; 5] = [
     "replica.being_deleted",
 ];
 
-/// The delay before an absent node's replicas are reassigned, in runs that enable this.
+/// The delay before an unreachable node's replicas are reassigned, in simulations that enable automatic replacement.
 const SOON: Duration = Duration::from_secs(3);
 
 /// An operator command.
@@ -47,12 +47,12 @@ pub(super) enum Blow {
     Death,
 }
 
-/// The scenario of one run.
+/// The scenario of one membership simulation: the initial cluster, the operator commands and the faults.
 #[derive(Debug)]
 pub(super) struct Story {
     pub(super) spec: ReplicaSpec,
     pub(super) sizes: Sizes,
-    /// Number of machines that found the cluster. A single founder first runs as a standalone server.
+    /// Number of machines in the initial cluster. If there is only one, it first runs as a standalone server.
     pub(super) founders: u16,
     /// Operator commands with their times, in order.
     pub(super) wishes: Vec<(u64, Wish)>,
