@@ -1,5 +1,5 @@
-//! The serialisable specification of a run with servers and clients. It is generated once from the seed. Later random
-//! choices come from keyed streams.
+//! The serialisable specification of a simulation with servers and clients. It is generated once from the seed. Random
+//! choices made during the simulation use separate generators that are derived from the same seed.
 
 use std::collections::BTreeMap;
 
@@ -24,10 +24,10 @@ pub const GRACE: &str = "trim.grace_ms";
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct RunSpec {
-    /// The seed of all keyed random streams.
+    /// The seed from which all of the simulation's random number generators are derived.
     #[serde(with = "hex")]
     pub seed: u64,
-    /// Sizes and limits.
+    /// The cluster size, server configuration and simulation timing.
     pub settings: Settings,
     /// Properties of the simulated machines.
     pub machine: Machine,
@@ -40,7 +40,7 @@ pub struct RunSpec {
     pub roles: Vec<Role>,
 }
 
-/// Sizes and limits of a run.
+/// The cluster size, server configuration and timing of a simulation.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Settings {
@@ -54,7 +54,7 @@ pub struct Settings {
     pub latency_min_ms: u64,
     /// Maximum network latency.
     pub latency_max_ms: u64,
-    /// Partitions of the database.
+    /// Number of partitions in the database.
     pub partitions: u16,
     /// Number of buckets, which is a divisor of `partitions`.
     pub buckets: u16,
@@ -68,9 +68,9 @@ pub struct Settings {
     pub cache_capacity_bytes: u64,
     /// Maximum size of the event data in one scan reply.
     pub reply_max_bytes: u64,
-    /// Writer threads.
+    /// Number of writer threads per server.
     pub write_threads: usize,
-    /// Partition keys in use.
+    /// Number of partition keys that the clients write to.
     pub keys: u32,
     /// Maximum number of streams per key.
     pub streams: u32,
@@ -80,24 +80,25 @@ pub struct Settings {
     /// The replication factor, capped at the number of servers.
     #[serde(default = "three")]
     pub factor: u8,
-    /// Further machines, on which no server runs until a role starts one.
+    /// Number of spare machines. They run no server until a role starts one.
     #[serde(default)]
     pub spares: u8,
-    /// Whether a node's first start waits to be contacted by members of an existing cluster, as later starts on a new
-    /// disk always do.
+    /// Whether a node, at its very first start, waits to see if members of an existing cluster contact it. A node that
+    /// restarts on an empty disk always waits.
     #[serde(default)]
     pub listens_at_first: bool,
-    /// Whether the founding nodes start on unused directories, and so enable shared users automatically. Otherwise they
-    /// behave as after an upgrade.
+    /// Whether the initial nodes create a new database, which shares ACL users between nodes automatically. If false,
+    /// they behave like an upgraded database, in which each node has its own users.
     #[serde(default)]
     pub is_new_database: bool,
-    /// More settings of every server, as dotted keys with TOML values. They replace the settings above.
+    /// Additional settings for every server, as dotted keys with TOML values. They override the settings derived from
+    /// this struct's other fields.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub extra: BTreeMap<String, String>,
     /// Text files, by absolute path, that the first nodes of a cluster have before they start.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub files: BTreeMap<String, String>,
-    /// The user and password of the trusted clients, if the servers require a login.
+    /// The user name and password that clients with full permissions log in with, if the servers require a login.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub login: Option<(String, String)>,
 }
@@ -122,13 +123,13 @@ pub struct Machine {
     pub tears_sectors: bool,
     /// Unsynced sectors per 1,000 that survive a power loss; random each time if `None`.
     pub survival_permille: Option<u32>,
-    /// Disk latency in microseconds: base, per MiB, and tail.
+    /// Disk latency in microseconds, as `[base latency, latency per MiB, tail latency]`.
     pub latency_us: Option<[u64; 3]>,
     /// How many of 1,000 reads miss the page cache.
     pub cache_miss_permille: u32,
-    /// One in this many polls of a dedicated thread stalls. Zero disables stalls.
+    /// Each poll of a task on a dedicated thread stalls with a probability of 1 in this number. Zero disables stalls.
     pub stall_one_in: u32,
-    /// One in this many polls yields to other tasks. Zero disables yields.
+    /// Each poll yields to other tasks with a probability of 1 in this number. Zero disables yields.
     pub yield_one_in: u32,
     /// Whether random delays are injected at race-prone points.
     pub has_chaos: bool,
@@ -172,7 +173,7 @@ pub(crate) const RESERVE_BYTES: u64 = 1 << 20;
 const DISK_BYTES: u64 = 1 << 30;
 
 impl Machine {
-    /// The configuration of simulated host `number`.
+    /// Returns the `SimConfig` for simulated host `number`.
     pub fn config(&self, number: u64) -> SimConfig {
         let seeded = |is_on: bool| if is_on { Seeded::On } else { Seeded::Off };
         let [base_us, per_mib_us, tail_us] = self.latency_us.unwrap_or_default();
@@ -308,8 +309,8 @@ impl RunSpec {
         }
     }
 
-    /// Returns whether the run has the role `groups`. Other runs create no consumer groups, so that logs without notes
-    /// are tested too.
+    /// Returns whether the simulation has the `groups` role. Without that role no consumer groups are created, so that
+    /// logs without internal records are tested too.
     pub fn has_groups(&self) -> bool {
         self.roles.iter().any(|role| matches!(role, Role::Groups(_)))
     }
@@ -319,7 +320,7 @@ impl RunSpec {
         self.roles.iter().any(|role| matches!(role, Role::Users(_)))
     }
 
-    /// Returns whether the run has the role `forget`.
+    /// Returns whether the simulation has the `forget` role, which erases and trims events.
     #[must_use]
     pub fn has_removals(&self) -> bool {
         self.roles.iter().any(|role| matches!(role, Role::Forget(_)))
@@ -355,7 +356,7 @@ impl RunSpec {
         }
     }
 
-    /// The settings that all servers share, as dotted keys with TOML values.
+    /// Returns the configuration that is common to all servers, as dotted keys with TOML values.
     pub fn server_settings(&self) -> BTreeMap<String, String> {
         let settings = &self.settings;
         let preallocate = if settings.is_zeroed { "'zero'" } else { "'reserve'" };

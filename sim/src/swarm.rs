@@ -1,4 +1,4 @@
-//! Expands a seed into a run: sizes and limits, machine properties, clients and faults.
+//! Generates a `RunSpec` from a seed: server settings, machine properties, client plans and the fault schedule.
 
 use std::collections::BTreeMap;
 
@@ -21,7 +21,7 @@ fn pick<T: Copy>(draw: &mut Prng, items: &[T]) -> T {
     *draw.pick(items).expect("a choice has items")
 }
 
-/// Parts of a run that are fixed instead of drawn from the seed.
+/// Overrides for simulation parameters that are otherwise chosen at random from the seed.
 #[derive(Debug, Clone, Default)]
 pub struct Choices {
     /// The initial number of servers.
@@ -31,7 +31,7 @@ pub struct Choices {
 }
 
 impl Choices {
-    /// One server with clients and no roles.
+    /// Returns overrides for a simulation with one server, ordinary clients and no roles.
     pub fn single_server() -> Self {
         Self { nodes: Some(1), roles: Some(Vec::new()) }
     }
@@ -46,7 +46,8 @@ impl RunSpec {
     /// Generates the run for `seed` with fixed `choices`. In a cluster, only one server has persistent faults.
     pub fn draw_with(seed: u64, choices: &Choices) -> Self {
         let nodes = pick(&mut Prng::new(seed ^ 0x006e_6f64_6573), &NODES);
-        // Transactions of thousands of events are too slow to replicate often.
+        // Use a single server for most seeds that have transactions of thousands of events, because replicating such
+        // transactions is slow.
         let is_crowded = draw::is_crowded(seed);
         let nodes =
             choices.nodes.unwrap_or(if is_crowded && !seed.is_multiple_of(5) { 1 } else { nodes });
@@ -58,8 +59,9 @@ impl RunSpec {
             87..97 => Trouble::Rot,
             _ => Trouble::Lying,
         };
-        // Replication assumes that synced data is durable, so lying disks need a single server.
-        // With two voters, corruption on one prevents the election of a leader that could repair it.
+        // Exclude faults that a cluster cannot tolerate. Disks that lie about fsync are used only with a single server,
+        // because replication assumes that synced data is durable. Bit rot is not used with two nodes, because one
+        // corrupt voter would prevent the election of a leader that could repair it.
         let is_bearable = match trouble {
             Trouble::Lying => nodes == 1,
             Trouble::Rot => nodes != 2,
@@ -103,8 +105,8 @@ impl RunSpec {
     }
 }
 
-/// In most runs with full disks, limits the free space of one or all machines to roughly the reserve until the faults
-/// end. The servers then fill the disk themselves, and must trim, erase and compact within that space.
+/// In most full-disk simulations, limits the free space of one or all machines to roughly `storage.min_free_bytes`
+/// until the faults end. The servers then fill the disk themselves, and must trim, erase and compact within that space.
 fn shrink_disks(spec: &mut RunSpec) {
     let mut draw = Prng::new(spec.seed ^ 0x736d_616c_6c21);
     if spec.settings.trouble != Trouble::Full || draw.chance(1, 3) {

@@ -113,7 +113,7 @@ impl Trace {
         self.count
     }
 
-    /// xxh3-128 of all events so far.
+    /// Returns the xxh3-128 hash of all trace events recorded so far.
     pub fn hash(&self) -> u128 {
         self.hash.digest128()
     }

@@ -23,7 +23,7 @@ pub(super) type Contents = BTreeMap<PathBuf, Vec<u8>>;
 pub(super) type Fields = BTreeMap<String, String>;
 
 impl View {
-    /// The directory as processes see it.
+    /// Creates a view of the directory as running processes see it, including unsynced writes.
     pub(super) fn new(host: &SimHost, dir: impl Into<PathBuf>) -> Self {
         Self { host: host.clone(), dir: dir.into(), is_durable: false }
     }
@@ -54,7 +54,7 @@ impl View {
         Some(compacted::expand(&file).unwrap_or(file))
     }
 
-    /// Returns the events and notes in the log of a bucket, up to its first invalid frame.
+    /// Returns the events and notes (internal log records) in a bucket's log, up to the first invalid frame.
     pub(super) fn events(&self, bucket: u16) -> impl Iterator<Item = Seen> {
         let (files, mut reader) = (self.bucket(bucket), LogReader::new(bucket));
         std::iter::from_fn(move || reader.next_frame(&files).ok()).flat_map(|frame| frame.events)
@@ -68,13 +68,13 @@ impl View {
         self.read(&name.as_ref().to_string_lossy(), 0, &mut []).is_some()
     }
 
-    /// The relative paths of all files that processes see.
+    /// Returns the relative paths of all files in the directory, including unsynced files.
     pub(super) fn names(&self) -> Vec<PathBuf> {
         let relative = |(path, _): (PathBuf, u64)| Some(path.strip_prefix(&self.dir).ok()?.into());
         self.host.files().into_iter().filter_map(relative).collect()
     }
 
-    /// All files except the lock file, which even a refused command may create.
+    /// Returns the contents of all files except `LOCK`, which is ignored because even a refused command may create it.
     pub(super) fn contents(&self) -> Contents {
         let names = self.names().into_iter().filter(|name| name != Path::new("LOCK"));
         names.filter_map(|name| Some((name.clone(), self.file(name)?))).collect()
@@ -105,7 +105,8 @@ impl Image for View {
     }
 }
 
-/// Parses lines of the form `key = value`. Returns `None` unless the last line is the checksum of the others.
+/// Parses lines of the form `key = value`. Returns `None` unless the last line is a valid checksum of the preceding
+/// lines.
 pub(super) fn decode(bytes: &[u8]) -> Option<Fields> {
     let (body, checksum) = std::str::from_utf8(bytes).ok()?.rsplit_once("crc32c = ")?;
     (checksum == format!("{:08x}\n", crc32c::crc32c(body.as_bytes()))).then_some(())?;
@@ -113,7 +114,7 @@ pub(super) fn decode(bytes: &[u8]) -> Option<Fields> {
     body.lines().map(|line| line.split_once('=').map(pair)).collect()
 }
 
-/// The inverse of [`decode`].
+/// Formats `fields` as `key = value` lines followed by a checksum line. The inverse of [`decode`].
 pub(super) fn encode(fields: &Fields) -> Vec<u8> {
     let body: String = fields.iter().map(|(key, value)| format!("{key} = {value}\n")).collect();
     format!("{body}crc32c = {:08x}\n", crc32c::crc32c(body.as_bytes())).into_bytes()
@@ -124,12 +125,12 @@ pub(super) fn numbers(fields: &Fields, key: &str) -> Option<Vec<u64>> {
     fields.get(key)?.split(' ').map(|number| number.parse().ok()).collect()
 }
 
-/// The inverse of [`numbers`].
+/// Formats numbers as a space-separated list. The inverse of [`numbers`].
 pub(super) fn joined(numbers: &[u64]) -> String {
     numbers.iter().map(u64::to_string).collect::<Vec<_>>().join(" ")
 }
 
-/// The `len` bytes at `offset`, if all of them exist.
+/// Returns the `len` bytes at `offset`, or `None` if the range is out of bounds.
 pub(super) fn range(bytes: &[u8], offset: u64, len: u64) -> Option<&[u8]> {
     bytes.get(usize::try_from(offset).ok()?..usize::try_from(offset + len).ok()?)
 }

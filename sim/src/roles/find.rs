@@ -41,7 +41,7 @@ pub(super) const BUGS: &[Mutant] = &[
     Mutant { beside: Some(RoleKind::Members), ..server("joiner_keeps_own_rule", "a node that joins keeps its own key rule", 100) },
 ];
 
-/// The number of write races and the number of read steps during the fault phase.
+/// The number of `Race` steps (concurrent writes) and the number of read steps to run while faults are injected.
 const STEPS: (u64, u64) = (14, 14);
 /// The minimum number of reads sent to each member after the faults have ended.
 const CALM_READS: usize = 3;
@@ -60,7 +60,7 @@ pub enum Action {
     Follow,
     /// Reads streams without giving their partition keys.
     Keys,
-    /// Waits for the end of the faults, and reads through every member.
+    /// Waits until fault injection has ended, then reads from every cluster member.
     Settle,
     /// Restarts a member with missing and corrupt secondary index files, once all other clients have ended.
     LoseIndexes,
@@ -137,8 +137,8 @@ async fn restart_without_indexes(seat: &Seat, draw: &mut Prng) -> usize {
     let (_turn, number) = (seat.fleet().turn().await, seat.fleet().member(draw.next_u64()));
     let machine = seat.fleet().machine(number);
     machine.stop(pick(draw, &[Halt::Kill, Halt::Shutdown])).await;
-    // Corrupt the index files only without the `monitor` and `offline` roles, which would report the corruption as a
-    // bug.
+    // Do not corrupt index files if the `monitor` or `offline` role is active, because those roles would report the
+    // corruption as a bug.
     let inspects = |role: &Role| matches!(role, Role::Monitor(_) | Role::Offline(_));
     lose_indexes(&machine.host, !seat.spec().roles.iter().any(inspects), draw);
     machine.start();

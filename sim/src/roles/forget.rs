@@ -64,7 +64,7 @@ pub(super) const BUGS: &[Mutant] = &[
     Mutant { beside: Some(RoleKind::Groups), ..servers(1, "retention_passes_group", "a retention rule trims events that a group has not processed", 100) },
 ];
 
-/// The number of steps of each client while faults strike.
+/// The number of steps that each client performs while faults are injected.
 const STEPS: u64 = 14;
 
 const DAY_MS: u64 = 86_400_000;
@@ -85,7 +85,8 @@ pub enum Action {
     Erase,
     /// Trims a stream.
     Trim,
-    /// Trims the large events, and erases small events in the same frames as soon as a compaction begins.
+    /// Trims the stream of large events to trigger a compaction. Once the compaction begins, erases small events that
+    /// share frames with the trimmed events.
     Compact,
     /// Undoes the trims of a stream.
     Undo,
@@ -97,7 +98,7 @@ pub enum Action {
     Corrupt,
     /// Fills the disk of a separate server, and frees space with a retention rule.
     FullDisk,
-    /// Sets the grace period of one node to 0.
+    /// Sets `trim.grace_ms` (how long a trim can be undone) to 0 on one node.
     ShortenGrace,
 }
 
@@ -119,11 +120,11 @@ pub(super) fn draw(draw: &mut Prng, spec: &mut RunSpec) -> Vec<Script<Step>> {
         timed.push((draw.between(faults_ms / 6, faults_ms), Action::Read));
         timed.push((draw.between(faults_ms / 8, faults_ms), pick(draw, &removals)));
     }
-    // Use small segments and large payloads, except when sockets read only 7 bytes at a time (too slow) or the run is
-    // crowded (needs large segments).
+    // Use small segments and large payloads, unless sockets read only 7 bytes at a time (large payloads would be too
+    // slow) or `is_crowded` selects a workload that needs large segments.
     if spec.machine.chunk_bytes != 7 && !is_crowded(spec.seed) && draw.chance(3, 4) {
         spec.settings.segment_size_bytes = 128 << 10;
-        // Draw the clients again, because their largest payload depends on the segment size.
+        // Regenerate the client scripts, because their maximum payload size depends on the segment size.
         spec.clients = clients(spec.seed, spec.clients.len() as u64, &spec.settings);
         timed.extend((0..3).map(|_| (draw.below(faults_ms / 3 + 1), Action::Fill)));
         timed.push((draw.between(faults_ms / 3, faults_ms * 2 / 3), Action::Compact));
@@ -145,7 +146,8 @@ pub(super) fn draw(draw: &mut Prng, spec: &mut RunSpec) -> Vec<Script<Step>> {
     vec![script]
 }
 
-/// Moves the steps of the role `members` to the last third of the faults, so that new replicas receive redacted frames.
+/// Reschedules the `members` role's steps into the last third of the fault phase, so that replicas are added after some
+/// erasures and receive redacted frames.
 fn delay_moves(spec: &mut RunSpec) {
     let faults_ms = spec.settings.faults_ms;
     for role in &mut spec.roles {
@@ -176,8 +178,8 @@ fn add_faults(draw: &mut Prng, spec: &mut RunSpec, has_rules: bool) {
     if has_rules && draw.chance(1, 2) {
         acts.push(Act::ClockJump { node, by_ms: (30 * DAY_MS).cast_signed() });
     }
-    // Add disk errors only to a single server. In a cluster, only the one node chosen by the fault recipes may have
-    // them.
+    // Add disk errors only in single-server simulations. In a cluster, at most one node may have disk errors, and the
+    // main fault schedule chooses that node.
     if nodes == 1 && spec.settings.spares == 0 && spec.settings.trouble == Trouble::Errors {
         let how = pick(draw, &[Failing::Open, Failing::Write, Failing::Sync]);
         acts.push(Act::Fail { node, how, suffix: ".tmp".to_owned(), after: draw.below(4) });

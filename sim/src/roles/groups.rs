@@ -35,10 +35,11 @@ pub(super) const BUGS: &[Mutant] = &[
 
 /// The number of workers. They are clients `0..WORKERS`, and client `WORKERS` is the operator.
 const WORKERS: u8 = 3;
-/// The number of steps of each client while faults strike.
+/// The number of steps that each client performs while faults are injected.
 const STEPS: u64 = 16;
 
-/// A pause after which the other nodes have elected new leaders, and the old leases have expired.
+/// How long a node is paused: long enough for the other nodes to elect new leaders and for the paused node's batch
+/// leases to expire.
 const PAUSE_MS: u64 = 5_000;
 
 pub(super) type Step = Seeded<Action>;

@@ -10,16 +10,16 @@ use crate::violation::Violation;
 use crate::workload::stage::{Stage, now_ms, now_us, within_ms};
 use crate::workload::wire::{Broken, Wire};
 
-/// How long [`Link::ask`] waits while faults strike.
+/// The reply timeout of [`Link::ask`] while faults are injected.
 const PATIENCE_MS: u64 = 2_000;
 
 /// The timeout for a reply after the faults have ended.
 const CALM_PATIENCE_MS: u64 = 10_000;
 
-/// A connection to a server. It is treated as closed once a restore or recovery starts a new era.
+/// A connection to a server. It is treated as closed once a restore or recovery replaces the database.
 #[derive(Debug)]
 pub struct Link {
-    /// The server's machine.
+    /// The index of the machine that the server runs on.
     pub machine: usize,
     /// The time when the connection was opened.
     pub since_ms: u64,
@@ -70,7 +70,8 @@ impl Link {
         }
     }
 
-    /// The next reply or push. `None` if none arrives within `ms`, or if the link is closed. Invalid RESP fails the run.
+    /// Returns the next reply or push message, or `None` if the link is closed or nothing arrives within `ms`. Invalid
+    /// RESP is reported as a violation.
     pub async fn next(&mut self, ms: u64) -> Option<Value> {
         match within_ms(ms, self.wire.as_mut()?.next()).await? {
             Ok(value) if self.is_open() => {
@@ -102,7 +103,7 @@ impl Link {
         reply
     }
 
-    /// Sends a request that is given as [`words`], and waits at most `ms` for its reply.
+    /// Splits `line` into [`words`], sends them as one request, and waits at most `ms` for the reply.
     pub async fn ask_within(&mut self, line: &str, ms: u64) -> Option<Value> {
         self.send(&[words(line)]).await;
         self.reply(ms).await

@@ -67,8 +67,8 @@ pub enum Step {
     /// Starts a server on a copy of a node's disk: while the original runs or, if `is_older`, after the original has
     /// advanced and stopped.
     StartCopy { node: u8, is_older: bool },
-    /// Rolls one node back to a disk snapshot while a second node is down, so that the third node's log diverges from
-    /// theirs.
+    /// Rolls one of three nodes back to a disk snapshot while a second node is down, so that the third node has
+    /// committed events that the other two lack.
     Diverge { node: u8, key: u32 },
 }
 
@@ -146,8 +146,8 @@ pub(super) fn draw(draw: &mut Prng, spec: &mut RunSpec) -> Vec<Script<Step>> {
     vec![script]
 }
 
-/// Draws a step of a kind that the bit mask `kinds` enables. Most commands concern the same node, so that they undo
-/// each other.
+/// Generates a random step of a kind enabled in the bit mask `kinds`. Most steps target the node `favourite`, so that
+/// later commands often undo earlier commands.
 fn disturbance(draw: &mut Prng, kinds: u64, favourite: u8) -> Option<Step> {
     let kind = (0..8).map(|_| draw.below(14)).find(|kind| kinds & (1 << kind) != 0)?;
     let (via, node) = (small(draw), if draw.chance(2, 3) { favourite } else { small(draw) });

@@ -37,16 +37,16 @@ pub(super) const BUGS: &[Mutant] = &[
     server("accept_ignored", "a scrape is answered in OpenMetrics whatever the client accepts", 20),
 ];
 
-/// One step of this role. Each draws its details from its seed.
+/// One step of the `monitor` role. The first `u64` of each variant seeds the step's random choices.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Step {
-    /// Polls one server of the run.
+    /// Checks the statistics or health reports of one randomly chosen cluster member.
     Poll(u64),
     /// Inspects all servers at the end of the run. The second value is the number of nodes to stop for a second
     /// inspection.
     Inspect(u64, u64),
-    /// Starts the sandbox.
+    /// Starts the sandbox, a separate single-node server that only this role uses.
     StartSandbox(u64),
     /// Performs an action on the sandbox server.
     Sandbox(Action, u64),

@@ -78,16 +78,16 @@ pub enum Step {
     KeepCopies,
     /// Copies the directories of some servers, and tests the offline tools on the copies.
     Drill {
-        /// The seed that selects the servers and all details.
+        /// The seed for choosing the servers and for all other random choices of this step.
         seed: u64,
         /// Whether the first server is shut down for the copy. Otherwise it is copied as a crash would leave it.
         stops: bool,
-        /// How often the copy is corrupted and repaired.
+        /// The number of times that the copy is corrupted and repaired.
         rounds: u8,
     },
     /// Stops all servers, loses some of them, and recovers the cluster from the others.
     Recover {
-        /// The seed that selects the surviving nodes and all details.
+        /// The seed for choosing the surviving nodes and for all other random choices of this step.
         seed: u64,
     },
 }
@@ -129,7 +129,8 @@ pub(super) async fn play(seat: &Seat, script: &[Timed<Step>]) -> Checked {
     if seat.spec().has_removals() { repair_redacted(seat, older).await } else { Ok(()) }
 }
 
-/// After the faults, repairs a redacted frame of a cluster node from copies that were made before its erasure.
+/// Once fault injection has ended, tests repairing a cluster node's redacted frame from directory copies made before
+/// the frame's event was erased.
 async fn repair_redacted(seat: &Seat, mut older: Vec<Directory>) -> Checked {
     let sound_copy = || {
         let node = copy(seat, seat.fleet().member(0)).filter(|it| !it.may_be_corrupt)?;
@@ -171,7 +172,7 @@ fn copy(seat: &Seat, machine: usize) -> Option<Node> {
     is_usable.then_some(Node { directory, may_be_corrupt })
 }
 
-/// Returns a random subset of the members in random order. It is empty only if there are none.
+/// Returns up to three randomly chosen members in random order, and at least one if the cluster has any.
 fn some_members(seat: &Seat, draw: &mut Prng) -> Vec<usize> {
     let mut members = seat.members();
     members.sort_by_cached_key(|_| draw.next_u64());

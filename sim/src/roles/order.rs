@@ -33,7 +33,8 @@ pub(super) const BUGS: &[Mutant] = &[
     Mutant { beside: Some(RoleKind::Backup), ..servers(3, "restore_loses_flag", "a restored database does not require the features that its notes need", 20) },
 ];
 
-/// The number of append chains and the number of reader steps during the faults.
+/// The number of `Chain` steps (sequences of dependent appends) and the number of read steps to run while faults are
+/// injected.
 const STEPS: (u64, u64) = (10, 16);
 
 pub(super) type Step = Seeded<Action>;
@@ -44,13 +45,13 @@ pub(super) type Step = Seeded<Action>;
 pub enum Action {
     /// Appends to several buckets in sequence through one node. Runs concurrently with the other steps.
     Chain,
-    /// Polls for new events, from just before the newest ones.
+    /// Polls for new events, starting shortly before the end of the log.
     Follow,
     /// Reads the next pages of a full replay of the log.
     Replay,
-    /// Checks that internal notes are hidden from reads and counts.
+    /// Checks that notes (internal log records) are hidden from reads and counts.
     Probe,
-    /// Waits for the end of the faults, and replays through every member.
+    /// Waits until fault injection has ended, then replays the log with `EALL … ORDERED` on every member.
     Settle,
     /// Polls an idle cluster, once all other clients have ended.
     Idle,
@@ -60,7 +61,8 @@ pub enum Action {
 
 pub(super) fn draw(draw: &mut Prng, spec: &mut RunSpec) -> Vec<Script<Step>> {
     let faults_ms = spec.settings.faults_ms;
-    // Add clock jumps, because synchronised wall clocks would give the right order even without the protocol.
+    // Add clock jumps to exercise the ordering protocol. With synchronised wall clocks, events would be ordered
+    // correctly even if the protocol were broken.
     for _ in 0..draw.below(4) {
         let node = u8::try_from(draw.below(spec.machines().into())).unwrap_or(0);
         let size_ms = pick(draw, &[20, 900, 3_000, 30_000]);
@@ -80,16 +82,17 @@ pub(super) fn draw(draw: &mut Prng, spec: &mut RunSpec) -> Vec<Script<Step>> {
         timed.extend(draw.chance(1, one_in).then_some((faults_ms, action)));
     }
     let script: Script<Step> = seeded(draw, timed);
-    // Add more clock jumps only if nodes lack some buckets. A node that replicates every bucket learns the other clocks
-    // from its logs, so more jumps would only mask a missing lease.
+    // Add more clock jumps only with more than three nodes, where a node does not replicate every bucket. A node with
+    // every bucket learns the other nodes' clocks from its logs, so more jumps would only hide the bug in which a new
+    // leader ignores its predecessor's lease.
     if spec.settings.nodes > 3 {
         jump_before_chains(draw, spec, &script);
     }
     vec![script]
 }
 
-/// Schedules a clock jump at the start of each append chain. The other nodes soon adopt the new time, so only an
-/// immediate append can expose a wrong order.
+/// Schedules a clock jump on a random node at the start of each `Chain` step. The other nodes soon adopt the new time,
+/// so only an append right after the jump can expose an ordering bug.
 fn jump_before_chains(draw: &mut Prng, spec: &mut RunSpec, script: &[Timed<Step>]) {
     for Timed { at_ms, .. } in script.iter().filter(|it| it.step.action == Action::Chain) {
         let node = u8::try_from(draw.below(spec.settings.nodes.into())).unwrap_or(0);

@@ -1,4 +1,5 @@
-//! Reads the parts of replies, and builds expected ones. A missing part reads as null or as empty.
+//! Helpers that extract values from RESP replies and build expected replies. A missing value is returned as null or
+//! empty.
 
 use bytes::Bytes;
 use sierradb_protocol::Value;

@@ -1,4 +1,5 @@
-//! The context of a role: the model, connections, a machine for tools, and the steps of a restore or recovery.
+//! The context that each role runs in. It provides the model, server connections, a machine for running tools, and
+//! helpers for restoring or recovering the cluster.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -31,10 +32,10 @@ const CONNECT_MS: u64 = 1_000;
 /// How often a role checks a condition that it waits for.
 const POLL_MS: u64 = 50;
 
-/// A cluster that has had no fault for this long has elected leaders and redialled its links.
+/// The fault-free time after which a cluster is assumed to have elected its leaders and reconnected its nodes.
 pub(super) const SETTLE_MS: u64 = 6_000;
 
-/// The context through which one actor accesses the run.
+/// One actor's handle to the simulation: its own machine and network access, and the state shared with other actors.
 #[derive(Debug)]
 pub struct Seat {
     /// The model, the machines and the trace.
@@ -75,7 +76,7 @@ impl Seat {
         &self.stage.fleet.spec
     }
 
-    /// The server machines.
+    /// Returns the server machines.
     pub fn fleet(&self) -> &Fleet {
         &self.stage.fleet
     }
@@ -105,7 +106,7 @@ impl Seat {
         self.stage.does(self.number, || what.to_string());
     }
 
-    /// Waits until `at_ms`, or until the faults have ended.
+    /// Sleeps until the simulation time `at_ms` or the end of the fault phase, whichever comes first.
     pub async fn at(&self, at_ms: u64) {
         sleep_ms(at_ms.min(self.spec().settings.faults_ms).saturating_sub(now_ms())).await;
     }
@@ -131,13 +132,14 @@ impl Seat {
         self.stage.world.trouble == Trouble::Rot && self.fleet().factor.get() < 3
     }
 
-    /// Returns whether `error` says that a node did not confirm a feature flag, and a membership change can explain it.
-    /// A node that has died or abandoned its join stays in the cluster table and never confirms.
+    /// Returns whether `error` reports that a node did not confirm a feature flag, and the membership has changed. The
+    /// error is then acceptable, because a node that died or abandoned its join stays in the member list and never
+    /// confirms.
     pub(super) fn may_be_unconfirmed(&self, error: &str) -> bool {
         error.contains("did not confirm") && self.fleet().has_changed()
     }
 
-    /// Returns whether a fault explains the error of a read.
+    /// Returns whether a read error is acceptable because an injected fault may have caused it.
     pub(super) fn excuses_read(
         &self,
         code: ErrorCode,
@@ -216,7 +218,7 @@ impl Seat {
         Some(Link::new(Rc::clone(&self.stage), machine, Wire::new(stream)))
     }
 
-    /// A new RESP3 connection with all permissions.
+    /// Opens a RESP3 connection to `machine`, logged in with all permissions.
     pub async fn connect(&self, machine: usize) -> Option<Link> {
         let mut link = self.dial(machine).await?;
         let mut hello = words("HELLO 3");
@@ -282,7 +284,7 @@ impl Halted<'_> {
         self.wanted.iter().for_each(|machine| self.seat.fleet().machine(*machine).start());
     }
 
-    /// Starts a new era with the restored or recovered data directory of `machine`.
+    /// Founds a new cluster from the restored or recovered data directory on `machine`.
     ///
     /// That machine becomes the first node, the other machines are wiped, and up to `joiners` of them join it. Returns
     /// once the faults have ended and the new cluster has settled.

@@ -27,7 +27,7 @@ pub(super) const BUGS: &[Mutant] = &[
 /// The time allowed to detect a dead link (3 s), reconnect (1 s), elect a leader (2 s) and append.
 const BOUND_MS: u64 = 8_000;
 
-/// The pause between two attempts.
+/// The delay before a failed append is retried.
 const RETRY_MS: u64 = 100;
 
 /// One append, which is attempted until it succeeds.

@@ -35,7 +35,7 @@ pub(super) const BUGS: &[Mutant] = &[
 /// The number of administrators.
 const ADMINS: u8 = 3;
 
-/// The maximum number of rounds of concurrent changes during the faults.
+/// The maximum number of times that the administrators concurrently change a user while faults are injected.
 const ROUNDS: u64 = 16;
 
 /// The name of a node's users file.
@@ -47,12 +47,13 @@ pub(super) type Step = Seeded<Action>;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Action {
-    /// Gives the nodes of an upgraded database different users, and sends `ACL SHARE`.
+    /// Creates different local users on the nodes of a database that does not share its users yet, then sends `ACL
+    /// SHARE`.
     Share,
     /// Administrator `admin` changes a user through the member with index `member`, modulo the member count.
     /// Administrators run concurrently.
     Change { admin: u8, member: u64, user: usize },
-    /// Checks all members after the faults.
+    /// Checks that all members have the same users once fault injection has ended.
     Audit,
 }
 
@@ -96,7 +97,8 @@ fn require_login(settings: &mut Settings) {
     }
 }
 
-/// Draws a crash or a disk error that is likely to occur between logging a change and writing the users file.
+/// Returns a random crash or disk error that is likely to occur between logging a user change and writing the users
+/// file.
 fn aimed_fault(draw: &mut Prng, settings: &Settings, member: u64) -> Act {
     let node = u8::try_from(member % u64::from(settings.nodes)).unwrap_or(0);
     if settings.trouble == Trouble::Errors {
@@ -139,7 +141,7 @@ pub(super) async fn play(seat: &Seat, script: &[Timed<Step>]) -> Checked {
     finale::run(seat, upgrade, &mut Prng::new(step.seed)).await
 }
 
-/// The text of a file in the data directory of a machine.
+/// Reads the text file `name` from a machine's data directory.
 fn read_file(seat: &Seat, machine: usize, name: &str) -> Option<String> {
     let bytes = seat.fleet().machine(machine).host.current_image(format!("{DIR}/{name}"))?;
     Some(String::from_utf8_lossy(&bytes).into_owned())

@@ -1,4 +1,4 @@
-//! Draws requests from the grammar of the command table, and records which parts of that grammar were sent.
+//! Generates random requests from the command table's grammar, and records which commands and keywords were sent.
 
 use std::collections::BTreeSet;
 
@@ -11,7 +11,7 @@ use sierradb_protocol::command::{AnyCommand, Argument, ArgumentKind, Spec};
 /// The maximum number of times that a repeatable argument is generated.
 const MOST_REPETITIONS: u64 = 3;
 
-/// The keys of the event map, from `reads.md`.
+/// The field names of an event in a reply, as listed in `reads.md`.
 const FIELD_NAMES: [&str; 12] = [
     "event_id",
     "partition_key",
@@ -26,7 +26,7 @@ const FIELD_NAMES: [&str; 12] = [
     "payload",
     "tags",
 ];
-/// Keywords that are repeated together with their values.
+/// Keywords that must be repeated before each value, as in `TAG a TAG b`.
 const REPEATED_KEYWORDS: [&str; 4] = ["CHECK", "NAME", "PREFIX", "TAG"];
 
 /// A command without subcommands, or one subcommand.
@@ -38,13 +38,14 @@ pub struct Entry {
     pub subcommand: Option<&'static Spec>,
 }
 
-/// A command, its subcommand and one of its keywords. Absent parts are empty.
+/// The unit of command coverage: a command name, a subcommand name and one keyword. An absent subcommand or keyword is
+/// an empty string.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Form(pub &'static str, pub &'static str, pub &'static str);
 
-/// A source of values for the arguments of drawn requests.
+/// A source of argument values for randomly generated requests.
 pub trait Values {
-    /// A value for an argument that is a string, a number, a time or a pattern.
+    /// Generates a value for a string, integer, time or pattern argument.
     fn value(&mut self, draw: &mut Prng, entry: Entry, argument: &Argument) -> Bytes;
 
     /// Whether to send an optional argument.
@@ -61,7 +62,7 @@ impl std::fmt::Display for Form {
     }
 }
 
-/// All commands and subcommands.
+/// Returns an entry for every command and subcommand in the command table.
 pub fn entries() -> impl Iterator<Item = Entry> {
     COMMANDS.iter().flat_map(|command| {
         let bare = (command.subcommands.is_empty() || command.arity == -1).then_some(None);
@@ -88,7 +89,7 @@ impl Entry {
         self.subcommand.unwrap_or(self.command)
     }
 
-    /// Draws a request that follows the grammar.
+    /// Generates a random request that follows this command's grammar.
     pub fn draw(self, draw: &mut Prng, values: &mut impl Values) -> Vec<Bytes> {
         let names = [Some(self.command), self.subcommand].into_iter().flatten();
         let mut request = names.map(|it| Bytes::from_static(it.name.as_bytes())).collect();

@@ -1,18 +1,20 @@
-//! An administrator who changes users, and the clients that log in as them.
+//! An administrator who changes users, and the clients that log in as those users.
 //!
 //! [`setup`] chooses the servers' authentication settings. Three actors then run concurrently, and the
 //! [model](crate::oracle::rights) checks their replies:
 //!
 //! - The administrator changes users by command ([`admin`], [`rules`]) and by editing the users file ([`edits`]), and
-//!   reads them back ([`inspect`]). It sends requests as limited users ([`limited`]), revokes permissions that are in
-//!   use ([`revoke`]), reads the log of denials ([`denials`]), and starts servers on its own machine ([`scratch`]).
+//!   reads them back ([`inspect`]). It sends requests as users with restricted permissions ([`limited`]), revokes
+//!   permissions that are in use ([`revoke`]), reads `ACL LOG` ([`denials`]), and starts servers on its own machine
+//!   ([`scratch`]).
 //! - The visitor logs in with correct and wrong passwords ([`logins`]).
 //! - The stranger sends requests without a login to every machine, including machines that are still joining
 //!   ([`stranger`]).
 //!
 //! The database behaves as after an upgrade, so each node has its own users. The role `sharing` covers shared users.
 //!
-//! No change touches the users of the trusted clients and joining nodes, or gives clients without a login more access.
+//! The administrator never changes the users that the ordinary workload clients and joining nodes log in as, and never
+//! gives unauthenticated clients more access.
 
 mod admin;
 mod connection;
@@ -78,7 +80,7 @@ pub struct Step {
     kind: Kind,
     /// The index of the target member, modulo the number of members.
     member: u64,
-    /// The seed from which the step's details are drawn.
+    /// The seed for this step's random choices.
     seed: u64,
 }
 
@@ -97,23 +99,23 @@ enum Kind {
     Break,
     /// Sends `ACL CAT`, `ACL HELP` and `ACL GENPASS`, whose replies do not depend on users.
     Lookup,
-    /// Sends requests as a limited user.
+    /// Sends requests as a user with restricted permissions.
     Use,
     /// Changes a user that has open connections.
     Revoke,
-    /// Causes denials and finds them in `ACL LOG` and `INFO`.
+    /// Sends requests that are denied, and checks that `ACL LOG` and `INFO` record them.
     Denials,
     /// Logs in after many wrong passwords.
     Flood,
     /// Sets a cleartext password, which the server must hash.
     Hash,
-    /// Starts a server with a broken copy of a member's users.
+    /// Checks that a server refuses to start with an invalid or missing users file.
     BrokenStart,
-    /// Sends `EGET` as a limited user for an event id that exists in several streams.
+    /// Sends `EGET` for an event id that exists in several streams, as a user who may read only some of them.
     SameId,
     /// Edits a users file while a server changes it too.
     Share,
-    /// Checks all members after the faults.
+    /// Compares every member's users with the model once fault injection has ended.
     Audit,
     /// Logs in with correct and wrong passwords.
     Login,
@@ -121,7 +123,8 @@ enum Kind {
     Probe,
 }
 
-/// The administrator's kinds of step, each with its probability per run in eighths and its maximum count.
+/// The administrator's steps as (kind, probability in eighths that a simulation includes the kind, maximum number of
+/// such steps).
 const MIX: [(Kind, u64, u64); 13] = [
     (Kind::Change, 8, 20),
     (Kind::Use, 8, 12),

@@ -93,7 +93,7 @@ impl Shrinker<'_> {
         });
     }
 
-    /// Minimises one list in the run. `put` installs a candidate list in a specification.
+    /// Minimises one list in the `RunSpec`, such as the fault schedule. `put` writes a candidate list into a `RunSpec`.
     fn list<T: Clone>(&mut self, items: Vec<T>, put: impl Fn(&mut RunSpec, &[T])) {
         let base = self.best.clone();
         let with = |items: &[T]| {
@@ -120,8 +120,8 @@ impl Shrinker<'_> {
         while !self.best.roles.is_empty() && self.attempt(|spec| drop(spec.roles.pop())) {}
     }
 
-    /// Empties clients instead of removing them, because acts refer to them by number. Only trailing clients are
-    /// removed.
+    /// Tries to clear each client's plan. Only trailing clients are removed entirely, because scheduled faults refer to
+    /// clients by index.
     fn clients(&mut self) {
         for at in 0..self.best.clients.len() {
             self.attempt(|spec| {

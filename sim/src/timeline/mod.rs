@@ -1,4 +1,4 @@
-//! Draws a run as an HTML page or as text columns.
+//! Renders the timeline of a simulation as an HTML page or as text columns.
 
 mod page;
 mod text;

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use crate::repro::Repro;
 use crate::trace::Event;
 
-/// Maximum number of state rows.
+/// Maximum number of node state changes shown in the timeline.
 const MOST_ROWS: usize = 24;
 
 /// Number of events printed in full after the state rows.
@@ -19,7 +19,7 @@ const WIDTH: usize = 100;
 struct NodeDisplay {
     /// The node's status symbol: `+` up, `-` down, `!` without power, `Z` paused.
     life: char,
-    /// Bytes synced by bucket.
+    /// The synced end of each bucket's log, in bytes.
     synced: BTreeMap<String, String>,
 }
 

@@ -19,11 +19,11 @@ use crate::violation::{Checked, Violation};
 pub enum Awaited {
     /// HELLO 3.
     Hello,
-    /// `ESUB` or `EPSUB`, with the index of the follower.
+    /// `ESUB` or `EPSUB`, with the index of the subscription in the client's `followers`.
     Subscription(usize),
     /// EACK.
     Acknowledgement,
-    /// `EUNSUB`, with the index of the follower.
+    /// `EUNSUB`, with the index of the subscription in the client's `followers`.
     End(usize),
     /// EAPPEND or EMAPPEND.
     Append {
@@ -66,7 +66,7 @@ pub enum Awaited {
 }
 
 impl Awaited {
-    /// Returns whether this is the subscription request of follower `of`.
+    /// Returns whether this is the subscribe request for the client's subscription with index `of`.
     pub fn is_channel(&self, of: usize) -> bool {
         matches!(self, Self::Subscription(at) if *at == of)
     }
@@ -86,7 +86,7 @@ pub enum Shape {
 /// Nanoseconds per millisecond.
 const MS: u64 = 1_000_000;
 
-/// The id that ESUB and EPSUB answer with.
+/// Parses the subscription id from a reply to `ESUB` or `EPSUB`.
 pub fn subscription_id(value: &Value) -> Option<Uuid> {
     match value {
         Value::Simple(text) => text.parse().ok(),
@@ -166,7 +166,8 @@ pub fn take(stage: &Stage, client: usize, awaited: Awaited, value: &Value) -> Ch
                 &[("op", op), ("p", u64::from(partition)), ("seq", first)],
             );
             stage.acks.set(stage.acks.get() + 1);
-            // With a disk that lies about syncs, a sequence may be assigned twice.
+            // Skip the order check for retries, and for a disk that lies about fsync, where a sequence number may be
+            // assigned twice.
             if !is_duplicate && world.trouble != Trouble::Lying {
                 stage.in_order(client, partition, first)?;
             }
@@ -250,7 +251,7 @@ fn single(answer: &Appended, is_duplicate: bool) -> (u16, Acked) {
     (answer.partition_id.get(), acked)
 }
 
-/// The partition and the events of a reply to EMAPPEND or EWRITE.
+/// Returns the partition and the acknowledged events from a reply to `EMAPPEND` or `EWRITE`.
 pub(crate) fn multi(answer: &MultiAppended, is_duplicate: bool) -> (u16, Acked) {
     let event = |it: &sierradb_protocol::reply::AppendedEvent| {
         (it.event_id.as_u128(), it.stream_version, it.timestamp_ms * MS)

@@ -25,7 +25,8 @@ use crate::oracle::ledger::{Fate, OpId};
 use crate::oracle::times::Searched;
 use crate::violation::Violation;
 
-/// A request's position in the plans, which makes its ids and payloads unique.
+/// Identifies a planned request by client, step and index within the step. It is used to make event ids and payloads
+/// unique.
 #[derive(Debug, Clone, Copy)]
 struct Origin {
     client: u64,
@@ -34,7 +35,7 @@ struct Origin {
 }
 
 impl Origin {
-    /// A number that no other request of the run has.
+    /// Returns a number that uniquely identifies the request within the simulation.
     fn tag(self) -> u64 {
         (self.client << 40) | (self.step << 12) | self.nth
     }
@@ -115,8 +116,8 @@ fn earlier(session: &Session, back: usize) -> Option<OpId> {
 fn similar(world: &World, origin: Origin, op: OpId) -> OpId {
     let mut ledger = world.ledger.borrow_mut();
     let mut other = Submission::clone(&ledger.op(op).submission);
-    // Reuse identical events only if the original cannot be lost. Otherwise a stored event could come from either
-    // submission.
+    // Leave the events' content unchanged only if the original submission is stored and cannot be lost. Otherwise the
+    // checkers could not tell which submission a stored event came from.
     let is_stored = ledger.op(op).fate == Fate::Stored && world.is_whole();
     let len = other.events.len();
     let (tag, way) = (origin.tag(), (origin.step + origin.nth) % 8);
@@ -291,7 +292,7 @@ fn read(world: &World, request: &Request) -> Result<Option<(Command, Awaited)>, 
     };
     let scan = |what: String, partition: u16, floor: u64, back: u64| {
         let start = floor.saturating_sub(back);
-        // Derive the direction and the optional end from `back`, to avoid extra random draws.
+        // Derive the scan's direction and optional end from `back`, so that no extra random numbers are needed.
         let last = (back % 7 == 2).then_some(start + back / 2);
         let floor = last.map_or(floor, |last| floor.min(last + 1));
         Scan { what, partition, start, floor, is_backward: back % 3 == 1, last }

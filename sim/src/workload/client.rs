@@ -86,7 +86,7 @@ impl<'a> Client<'a> {
         }
     }
 
-    /// Submits known event ids with other content.
+    /// Sends a conflicting append, which reuses an earlier append's event ids with different payloads.
     async fn conflict(&mut self) -> Checked {
         let Some(original) = self.some_op(&[Fate::Stored, Fate::Unknown]) else { return Ok(()) };
         let op = {

@@ -1,4 +1,4 @@
-//! Converts between the history's plain data and the types of the embedded store.
+//! Converts between the simulator's own event and append types and those of the embedded store's API.
 
 use bytes::Bytes;
 use sierradb::{

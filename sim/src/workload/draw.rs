@@ -15,8 +15,8 @@ const OVERHEAD_BYTES: u64 = 400;
 /// Upper bound on the encoded size of an event with a tiny payload.
 const SMALL_EVENT_BYTES: u64 = 150;
 
-/// Maximum number of extra events per request. Together with the planned events, their indexes must fit in the 12 bits
-/// reserved in an event id.
+/// Maximum number of small padding events added to an append. The index of every event in the append, including
+/// padding, must fit in 12 bits of its event id.
 const MOST_MORE: u64 = 4_000;
 
 /// Workload parameters shared by all clients of a run.
@@ -47,7 +47,7 @@ pub fn clients(seed: u64, count: u64, settings: &Settings) -> Vec<ClientPlan> {
     clients
 }
 
-/// Whether the run of a seed has transactions of thousands of events.
+/// Returns whether the simulation for `seed` includes transactions with thousands of events.
 pub fn is_crowded(seed: u64) -> bool {
     Prng::new(seed ^ 0x0063_726f_7764_6564).chance(1, 12)
 }
@@ -167,8 +167,8 @@ fn append(draw: &mut Prng, habits: &Habits) -> Request {
             .unwrap_or(0),
     };
     let events: Vec<_> = (0..count).map(|_| event(draw)).collect();
-    // Send a third of multi-event appends with `MULTI`. Derive the choice from the payload lengths, to avoid an extra
-    // random draw.
+    // Send a third of multi-event appends with `MULTI`. Derive the choice from the payload lengths, so that no extra
+    // random number is needed.
     let is_queued = count > 1 && events.iter().map(|event| event.len).sum::<usize>() % 3 == 1;
     Request::Append { key, events, is_queued, more: 0 }
 }

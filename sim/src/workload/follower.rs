@@ -29,7 +29,7 @@ pub struct Follower {
     pub channel: Option<Bytes>,
     subscription: Subscription,
     sources: Vec<Source>,
-    /// The observed end of each source when the current subscription was requested.
+    /// The end of each subscribed stream or partition, as observed by clients when the subscribe request was sent.
     floors: BTreeMap<Source, u64>,
 }
 
@@ -52,7 +52,8 @@ impl Follower {
             Followed::Streams(places) => {
                 let stream = |(key, stream): &(u32, u32)| world.places.stream_at(*key, *stream);
                 let mut all: Vec<_> = places.iter().map(stream).collect();
-                // `FROM MAP` cannot distinguish streams with the same id in different partitions.
+                // Keep only one stream per stream id, because `FROM MAP` cannot distinguish equal ids in different
+                // partitions.
                 all.sort_by(|one, other| one.1.cmp(&other.1));
                 all.dedup_by(|one, other| one.1 == other.1);
                 all.into_iter().map(Source::Stream).collect()
@@ -68,7 +69,7 @@ impl Follower {
         Self { plan, id, is_over: false, channel, subscription, sources, floors }
     }
 
-    /// Returns the partition of each source.
+    /// Returns the partition number of each subscribed stream or partition.
     pub fn partitions(&self) -> Vec<u16> {
         let partition = |source: &Source| match source {
             Source::Stream((partition, _)) | Source::Partition(partition) => *partition,
@@ -178,7 +179,8 @@ impl Follower {
         for source in &self.sources {
             if self.subscription.next(source).is_none() {
                 let floor = self.floors.get(source).copied().unwrap_or(0);
-                // With a lying disk, the server may be ahead of the durable log, so there is no upper bound.
+                // If the disk lies about fsync, the server may be ahead of the durable log, so the subscription's start
+                // position has no upper bound.
                 let ceiling = if is_lying { u64::MAX } else { end_of(source, ghost.progress()) };
                 let latest = Latest { floor, ceiling };
                 self.subscription.begins_latest(source.clone(), latest);
@@ -247,7 +249,7 @@ impl Follower {
         })
     }
 
-    /// Returns whether the follower has received all durable events of its sources.
+    /// Returns whether the subscription has received all durable events of its streams or partitions.
     pub fn is_caught_up(&self, world: &World) -> bool {
         let ghost = world.ghost.borrow();
         let has_all = |source: &Source, next: u64| {

@@ -25,7 +25,7 @@ pub struct Home {
 /// The partition keys and streams that a run writes to.
 #[derive(Debug, Clone)]
 pub struct Places {
-    /// Keys with their streams.
+    /// The partition keys, each with the streams that use it.
     pub homes: Vec<Home>,
     size: PlacesSize,
 }
@@ -33,9 +33,9 @@ pub struct Places {
 /// Parameters for generating keys, streams and transactions.
 #[derive(Debug, Clone)]
 pub struct PlacesSize {
-    /// Seed of keys and names.
+    /// The seed for generating partition keys and stream names.
     pub seed: u64,
-    /// Partitions of the database.
+    /// Number of partitions in the database.
     pub partitions: u16,
     /// Number of partition keys.
     pub keys: u32,
@@ -87,14 +87,15 @@ impl Places {
         (home.partition, home.streams.get(at).cloned().unwrap_or_default())
     }
 
-    /// Returns a stream for a single event, under the key at index `key`.
+    /// Returns a stream that is meant to receive only one event. It uses the partition key at index `key`, and `tag`
+    /// makes its name unique.
     pub fn single_stream(&self, key: u32, tag: u64) -> StreamKey {
         let home = self.home_at(key);
         let first = home.streams.first().map_or("", String::as_str);
         (home.partition, format!("{first}{SINGLE}{tag:x}"))
     }
 
-    /// The partition key of a stream.
+    /// Returns the partition key of a generated stream, or `None` for any other stream.
     pub fn key_of(&self, (partition, stream): &StreamKey) -> Option<Uuid> {
         let begins = stream.split_once(SINGLE).map_or(stream.as_str(), |(first, _)| first);
         let has_it = |home: &&Home| {
@@ -107,7 +108,7 @@ impl Places {
         draw.pick(&self.homes).expect("a run has at least one key")
     }
 
-    /// Generates a new, unique transaction. `op` is its future submission number.
+    /// Generates a transaction with unique event ids. `op` is the number that the ledger will assign to it.
     pub fn submission(&self, draw: &mut Prng, ledger: &Ledger, op: u64) -> Submission {
         let home = self.or_rare(self.home(draw), op);
         if self.size.is_crowded && op % 6 == 3 && op < 60 {
@@ -146,9 +147,9 @@ impl Places {
         Submission { partition: home.partition, partition_key: home.key.as_u128(), events }
     }
 
-    /// Usually returns `home`. Occasionally returns a stream that is written so rarely that its events are all in
-    /// sealed segments. That stream is sometimes given a different key of the same partition, and the store must accept
-    /// only one of the two keys.
+    /// Usually returns `home`, but occasionally substitutes a stream that is written so rarely that all its events are
+    /// in sealed segments. That stream sometimes gets a second partition key in the same partition, to test that the
+    /// store accepts only one key per stream.
     fn or_rare(&self, home: &Home, op: u64) -> Home {
         let mut draw = Prng::new(self.size.seed ^ op.wrapping_mul(0x7261_7265_7261_7265));
         let Some(first) = self.homes.first().filter(|_| draw.chance(1, 12)) else {

@@ -29,9 +29,9 @@ pub struct World {
     pub disks: Disks,
     /// The class of faults injected in addition to crashes.
     pub trouble: Trouble,
-    /// Partitions of the database.
+    /// Number of partitions in the database.
     pub partitions: u16,
-    /// Buckets of the database.
+    /// Number of buckets in the database.
     pub buckets: u16,
     /// The keys and streams that clients write to.
     pub places: Places,
@@ -39,7 +39,7 @@ pub struct World {
     pub ledger: RefCell<Ledger>,
     /// The durable log, as read from the disks.
     pub ghost: RefCell<Ghost>,
-    /// The observations from ordered reads.
+    /// The event order that `EALL … ORDERED` replies have reported so far.
     pub order: RefCell<Order>,
     /// The buckets with injected corruption.
     pub damage: RefCell<Damage>,
@@ -71,7 +71,7 @@ pub struct Scan {
 pub struct Attempt {
     /// The id of the submission that is being appended.
     pub op: OpId,
-    /// The boot in which the attempt ended.
+    /// The server boot count at the time when the attempt ended.
     pub boot: u64,
     /// Whether the submission was known to be stored when the attempt began.
     pub was_stored: bool,
@@ -120,7 +120,8 @@ impl World {
         Ok(())
     }
 
-    /// Returns, for each bucket, the number of removal notes that a read starting now must reflect.
+    /// Returns each bucket's number of acknowledged removal log records (erasures and trims). A read that starts now
+    /// must reflect all of them.
     #[must_use]
     pub fn acknowledged_removals(&self) -> Floors {
         self.ghost.borrow().removals.acknowledged.clone()
@@ -158,20 +159,20 @@ impl World {
         Ok(())
     }
 
-    /// Checks a page of an ordered read with the cursor positions `next`. The `events` must already have been passed to
-    /// [`World::event`].
+    /// Checks a page returned by `EALL … ORDERED`. `next` holds the positions in the page's cursor. The `events` must
+    /// already have been passed to [`World::event`].
     ///
     /// # Errors
-    /// Fails if the page contradicts the append times or an earlier ordered read.
+    /// Fails if the page contradicts the append times or an earlier page.
     pub fn ordered_page(&self, events: &[Seen], next: &[u64]) -> Checked {
         self.order.borrow_mut().add_page(&self.ghost.borrow(), events, next)?;
         self.check_order()
     }
 
-    /// Checks earlier ordered reads against the events that clients have seen since.
+    /// Checks earlier `EALL … ORDERED` replies against the events that clients have seen since.
     ///
     /// # Errors
-    /// Fails if a newly seen event sorts before an event that an ordered read has already returned.
+    /// Fails if a newly seen event sorts before an event that such a reply has already returned.
     pub fn check_order(&self) -> Checked {
         self.order.borrow_mut().check_claims(&self.ghost.borrow(), &self.ledger.borrow())
     }
@@ -209,12 +210,12 @@ impl World {
     pub fn appended(&self, attempt: Attempt, partition: u16, answer: &Acked) -> Checked {
         let mut ledger = self.ledger.borrow_mut();
         if self.trouble == Trouble::Lying {
-            // A lying disk may already have lost the append, so treat its outcome as unknown.
+            // A disk that lies about fsync may already have lost the append, so treat the append's outcome as unknown.
             ledger.unknown(attempt.op, attempt.boot);
             return Ok(());
         }
-        // Read the disks first: an uncommitted frame with these events may have been replaced before any client saw
-        // them.
+        // Refresh the model from the disks first, because it may still have these events in an uncommitted frame that
+        // has since been replaced.
         let mut ghost = self.ghost.borrow_mut();
         ghost.advance(&self.disks, &ledger)?;
         acked::acknowledged(&mut ledger, attempt.op, answer, attempt.was_stored)?;
@@ -272,7 +273,8 @@ impl World {
                 format!("stream {key:?} at {next} meets every expectation of the rejected append");
             return Err(Violation::new("acked", "wrong-refusal", detail));
         }
-        // If the append has several events for the stream, the reported version may count some of them.
+        // If the rejected append has several events for this stream, the version in the error may include its own
+        // earlier events, which were never stored.
         let of_itself = submission.events.iter().filter(of_stream).count() as u64 - 1;
         if self.trouble != Trouble::Lying {
             let mut ghost = self.ghost.borrow_mut();
@@ -436,11 +438,11 @@ impl World {
         Ok(())
     }
 
-    /// Checks a search by time. `asked` holds the requested time and the end observed before the request. `may_read`
-    /// returns whether the user may read a stream, if that is known.
+    /// Checks a reply to `ESEEK` or `EPSEEK` for `time_ms`. `floor` is the end of the stream or partition observed
+    /// before the request. `may_read` returns whether the user may read a stream, if that is known.
     ///
     /// # Errors
-    /// Fails if `found` is not the first event at or after that time.
+    /// Fails if `found` is not the first event at or after `time_ms`.
     pub fn sought(
         &self,
         searched: &Searched,
@@ -497,8 +499,8 @@ impl World {
         Ok(end)
     }
 
-    /// Checks that a scan that reached the end was not truncated. Runs last, because other checks report more specific
-    /// causes.
+    /// Checks that a scan which claims to have reached the end includes all events known before the request. Called
+    /// after the other scan checks, because their violations are more specific.
     fn check_end(&self, scan: &Scan, end: u64, has_more: bool) -> Result<u64, Violation> {
         if self.trouble != Trouble::Lying && (scan.is_backward || !has_more) {
             damage::not_silently_cut(&scan.what, end, scan.floor)?;

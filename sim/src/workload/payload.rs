@@ -1,4 +1,4 @@
-//! Payloads computed from the submission they belong to.
+//! Generates deterministic event payloads that identify the append they belong to.
 
 use bytes::Bytes;
 use sierradb_io::Prng;

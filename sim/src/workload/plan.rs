@@ -20,8 +20,8 @@ pub struct ClientPlan {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Step {
-    /// The step's original index. It is part of the event ids, which therefore stay the same when other steps are
-    /// removed.
+    /// The step's index before shrinking. Event ids are derived from it, so they stay the same when the shrinker
+    /// removes other steps.
     pub number: u32,
     /// Idle time before the step.
     pub wait_ms: u64,
@@ -38,14 +38,14 @@ pub struct Step {
 pub enum Request {
     /// EAPPEND, or EMAPPEND for several events.
     Append {
-        /// Partition key.
+        /// Index of the partition key.
         key: u32,
         /// The events to append; at least one.
         events: Vec<EventPlan>,
         /// Whether each event is an EAPPEND between MULTI and EXEC.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         is_queued: bool,
-        /// Number of extra small events. Every second one has its own stream.
+        /// Number of small padding events to append after `events`. Half of them each go to a new stream.
         #[serde(default, skip_serializing_if = "is_zero")]
         more: u32,
     },
@@ -66,11 +66,11 @@ pub enum Request {
     },
     /// ESCAN.
     ScanStream {
-        /// Partition key.
+        /// Index of the partition key.
         key: u32,
-        /// Index of the stream within the key.
+        /// Index into the partition key's list of streams.
         stream: u32,
-        /// Distance of the first version from the known end. The start is clamped to version 0.
+        /// How many events before the stream's known end the scan starts. The start is clamped to version 0.
         back: u64,
         /// Maximum number of events.
         count: u64,
@@ -79,16 +79,16 @@ pub enum Request {
     ScanPartition {
         /// The key whose partition is scanned.
         key: u32,
-        /// Distance of the first sequence from the known end. The start is clamped to sequence 0.
+        /// How many events before the partition's known end the scan starts. The start is clamped to sequence 0.
         back: u64,
         /// Maximum number of events.
         count: u64,
     },
     /// ESVER.
     StreamVersion {
-        /// Partition key.
+        /// Index of the partition key.
         key: u32,
-        /// Index of the stream within the key.
+        /// Index into the partition key's list of streams.
         stream: u32,
     },
     /// EPSEQ.
@@ -108,18 +108,18 @@ pub enum Request {
     },
     /// ESEEK, or EPSEEK.
     Seek {
-        /// Partition key.
+        /// Index of the partition key.
         key: u32,
-        /// Index of the stream within the key, or `None` to search the key's partition.
+        /// Index into the partition key's list of streams, or `None` to search the key's whole partition.
         stream: Option<u32>,
         /// The event whose timestamp is searched for, counted back from the most recently submitted.
         back: usize,
     },
     /// ESINFO.
     Describe {
-        /// Partition key.
+        /// Index of the partition key.
         key: u32,
-        /// Index of the stream within the key.
+        /// Index into the partition key's list of streams.
         stream: u32,
     },
     /// PING.
@@ -146,7 +146,7 @@ impl Request {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct EventPlan {
-    /// Index of the stream within the key.
+    /// Index into the partition key's list of streams.
     pub stream: u32,
     /// The expected stream version.
     #[serde(default, skip_serializing_if = "Expect::is_any")]
@@ -208,6 +208,7 @@ pub enum Followed {
     All,
     /// `ESUB` to several streams, each given by its key index and stream index.
     Streams(Vec<(u32, u32)>),
-    /// The partition of this key, through a `SUBSCRIBE` that is repeated after each reconnect.
+    /// `SUBSCRIBE` to the pub/sub channel of one partition, given by the index of a partition key. It is sent again
+    /// after each reconnect.
     Channel(u32),
 }

@@ -39,13 +39,13 @@ const ANSWER_MS: u64 = 8_000;
 /// Delay between connection attempts.
 const RETRY_MS: u64 = 40;
 
-/// Delay before acknowledging pushed events, so that windows sometimes fill up.
+/// Delay before acknowledging pushed events, so that subscription flow-control windows sometimes fill up.
 const ACK_DELAY_MS: u64 = 20;
 
 /// Idle time after which the client sends a `PING`, because a dead connection is otherwise undetectable.
 const HEARTBEAT_MS: u64 = 1_000;
 
-/// Interval at which a client with only subscriptions left checks whether it may finish.
+/// How often a client that has finished its steps checks whether its subscriptions have caught up.
 const LOOK_MS: u64 = 50;
 
 /// The state of one simulated network client.
@@ -190,7 +190,7 @@ impl Session {
         !self.is_proven(line) && now_ms() > line.heard_ms + HEARTBEAT_MS
     }
 
-    /// Whether the server has answered since faults were over.
+    /// Returns whether the server has replied on this connection since fault injection ended.
     fn is_proven(&self, line: &Line) -> bool {
         matches!(self.stage.phase.get(), Phase::Quiet(from) if line.answered_ms > from)
     }
@@ -404,7 +404,7 @@ impl Session {
         }
     }
 
-    /// Returns the index of the follower that a pub/sub frame belongs to.
+    /// Returns the index in `followers` of the subscription that a pub/sub frame belongs to.
     fn channel_of(&self, items: &[Value]) -> Option<usize> {
         let name = items.get(1)?.bytes().ok()?;
         self.followers.iter().position(|follower| follower.channel.as_ref() == Some(&name))
@@ -441,14 +441,16 @@ impl Session {
     fn not_granted(&mut self, at: usize, value: &Value) -> Checked {
         match value {
             Value::Error { code: ErrorCode::TryAgain, .. } => Ok(()),
-            // Without a leader, the server cannot find the latest position. The client connects again.
+            // Reconnect and retry, because without a leader the server cannot determine the subscription's start
+            // position.
             Value::Error { code: ErrorCode::ClusterDown, .. }
                 if self.stage.fleet.machines.len() > 1 =>
             {
                 self.hang_up("op.hang_up");
                 Ok(())
             }
-            // A lying disk has lost events that the client already received.
+            // The resume position is beyond the end of the log, because a faulty disk lost events that the client had
+            // already received.
             Value::Error { code: ErrorCode::InvalidArg, text }
                 if text.contains("begins with event") && self.has_lost_events(at) =>
             {
@@ -466,7 +468,7 @@ impl Session {
         }
     }
 
-    /// Returns whether a follower may have received events that were later lost.
+    /// Returns whether the subscription with index `at` may have received events that a disk fault later destroyed.
     fn has_lost_events(&self, at: usize) -> bool {
         let partitions = self.followers.get(at).map(Follower::partitions);
         partitions.into_iter().flatten().any(|it| self.stage.world.is_damaged(it))
@@ -485,7 +487,8 @@ impl Session {
             return Err(broken(format!("a frame of an unknown subscription: {value:?}")));
         };
         match frame {
-            // After data loss, the log may end before the client's position. Other checkers cover that case.
+            // Ignore `Ahead` frames: after data loss, the log may end before the client's position. Other checkers
+            // decide whether the loss was acceptable.
             Frame::Subscribed { .. } | Frame::Ahead { .. } => {}
             Frame::Event { cursor, event, .. } => {
                 let seen = answer::framed(*event, value)?;

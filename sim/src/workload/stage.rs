@@ -27,7 +27,7 @@ pub enum Phase {
 /// State shared by all clients and roles.
 #[derive(Debug)]
 pub struct Stage {
-    /// The checkers.
+    /// The models and checkers that validate appends and reads.
     pub world: World,
     /// The server machines.
     pub fleet: Fleet,
@@ -37,9 +37,10 @@ pub struct Stage {
     pub sharing: RefCell<History>,
     /// The requests that may erase, trim or restore events.
     pub mandates: RefCell<Mandates>,
-    /// Marker words of the events whose erasure has completed on all nodes in this era.
+    /// The marker strings in the content of events that all nodes have erased. They must not appear in any file.
+    /// Cleared by a restore or recovery.
     pub purged: RefCell<Words>,
-    /// The user and password of the trusted clients, if the servers require a login.
+    /// The user name and password that clients with full permissions log in with, if the servers require a login.
     pub login: Option<(String, String)>,
     /// For each restore or recovery so far, the number of events that each partition kept.
     pub eras: RefCell<Vec<BTreeMap<u16, u64>>>,
@@ -108,12 +109,13 @@ impl Stage {
         self.last_appends.borrow().get(&(client, partition)).map_or(0, |first| first + 1)
     }
 
-    /// The number of restores and recoveries so far. Each starts a new history, and ends all connections.
+    /// Returns the current era: the number of restores and recoveries so far. Each of them replaces the event history
+    /// and invalidates all connections.
     pub fn era(&self) -> usize {
         self.eras.borrow().len()
     }
 
-    /// Starts a new era with the restored or recovered log on `machine`.
+    /// Switches the model to the restored or recovered log on `machine`, and increments the count that `era` returns.
     ///
     /// # Errors
     /// Fails if that log contradicts earlier replies to clients.

@@ -16,7 +16,7 @@ const BUCKETS: u16 = 7;
 /// The node that suffers the faults.
 const VICTIM: NodeId = NodeId(1);
 
-/// Each change in the number of buckets that the victim leads: the time in seconds, and the new number.
+/// The history of how many buckets the `VICTIM` node leads, as (time in seconds, new count) pairs.
 type Leads = Vec<(u64, usize)>;
 
 async fn watch(seat: Seat, leads: &RefCell<Leads>) {
@@ -32,7 +32,8 @@ async fn watch(seat: Seat, leads: &RefCell<Leads>) {
             let leaders = (0..BUCKETS).filter_map(|bucket| node.leader(bucket));
             let led = leaders.filter(|(leader, _)| *leader == VICTIM).count();
             let victim = seat.machines.first().expect("machines run");
-            // Peers notice the outage bucket by bucket, so count a node that is down as leading none.
+            // Count a node that is down as leading no buckets, because its peers notice the outage only one bucket at a
+            // time.
             let led = if victim.is_up() { led } else { 0 };
             let now = victim.world_time().as_secs();
             let mut leads = leads.borrow_mut();

@@ -1,4 +1,5 @@
-//! Tests the lane `everything` itself: fault recipes take effect, runs are deterministic, and repro files replay.
+//! Tests the full-server simulation mode (`everything`) itself: its faults take effect, its runs are deterministic, and
+//! its repro files replay.
 
 use std::cell::Cell;
 use std::path::Path;
@@ -69,7 +70,8 @@ fn simulation_of_a_seed_gives_the_same_result_regardless_of_earlier_simulations(
     }
 }
 
-/// Returns whether two runs of one seed differ when their traces include the values of `leak`.
+/// Runs the same simulation twice, recording the values that `leak` returns in the trace. Returns whether the two trace
+/// hashes differ.
 fn differs(leak: impl Fn() -> u64) -> bool {
     let program = |seat: Seat| {
         let leak = &leak;

@@ -1,4 +1,4 @@
-//! Events, options and runs that several scenarios share.
+//! Shared test helpers that build events, database options and cluster simulations.
 
 use std::cell::Cell;
 

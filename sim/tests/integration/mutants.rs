@@ -1,5 +1,5 @@
-//! Tests that every deliberate bug and coverage mark exists in the product's source. With the feature `mutants`, each
-//! bug must also be caught within its seed budget.
+//! Tests that every listed deliberate bug and coverage mark (`site!` call) exists in the product's source. With the
+//! feature `mutants`, the simulator must also catch each bug within the number of seeds allotted to it.
 #![expect(clippy::disallowed_methods, reason = "the sources are read to find the places")]
 
 use std::collections::BTreeSet;
@@ -12,7 +12,7 @@ use sim::mutants::all as mutants;
 use sim::promises::PROMISES;
 use sim::results::Results;
 
-/// The source directories that contain deliberate bugs and coverage marks.
+/// The source directories that contain deliberate bugs (`mutant!`) and coverage marks (`site!`).
 const SOURCES: [&str; 5] = [
     "../sierradb/core/src",
     "../sierradb/cluster/src",

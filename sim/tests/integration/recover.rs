@@ -48,8 +48,8 @@ async fn append(seat: Seat, answered: &RefCell<Events>) {
     }
 }
 
-/// Runs five nodes, the first of which is cut off half of the time. Returns the acknowledged events and three nodes'
-/// files.
+/// Runs a five-node cluster whose first node is partitioned for the second half of the simulation. Returns the
+/// acknowledged events and the files of the first three nodes.
 fn cluster(seed: u64) -> (Events, Vec<Files>) {
     let part = |peer| Scheduled {
         at_ms: 4_000,

@@ -1,4 +1,5 @@
-//! Tests the replica lane with a toy protocol: nodes gossip numbers ("notes") until all have stored all of them.
+//! Tests the `replica` simulation harness with a toy protocol: nodes gossip numbers ("notes") until every node has
+//! stored every number.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -12,18 +13,19 @@ use sim::lane::replica::{Outcome, ReplicaSpec, Seat, run};
 use sim::violation::{Checked, require};
 
 const PATH: &str = "/notes";
-/// The number of notes that each node creates, across all its restarts.
+/// How many notes (gossiped numbers) each node creates, across all its restarts.
 const OWN_NOTES: u64 = 30;
-/// The size of a stored note: its number and that number's complement. A slot with other content counts as empty.
+/// The size on disk of a gossiped number followed by its bitwise complement. A record whose two halves do not match is
+/// ignored.
 const NOTE_BYTES: usize = 16;
 
 /// A deliberate bug in the toy protocol.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Bug {
     None,
-    /// A note is acknowledged before it is synced.
+    /// A node acknowledges a new number before syncing it to disk.
     CountsEarly,
-    /// A note is sent once and never retransmitted.
+    /// A node sends each new number only once, and never retransmits it.
     SendsOnce,
     /// Each received message resets the send timer, so a busy node never sends.
     WaitsAnew,
@@ -82,8 +84,8 @@ fn as_frame<'a>(notes: impl IntoIterator<Item = &'a u64>) -> Bytes {
     notes.into_iter().flat_map(|it| it.to_le_bytes()).collect::<Vec<u8>>().into()
 }
 
-/// Periodically creates a note and broadcasts all notes, and stores those that arrive. `counted` collects the
-/// acknowledged notes.
+/// Runs one node of the gossip protocol: periodically creates a number and broadcasts all known numbers, and stores
+/// numbers received from peers. `counted` collects the acknowledged numbers.
 async fn keep_notes(seat: Seat, bug: Bug, counted: &RefCell<Notes>) {
     let me = seat.link.local();
     let peers: Vec<_> = seat.nodes.iter().filter(|it| **it != me).collect();
@@ -121,7 +123,7 @@ async fn keep_notes(seat: Seat, bug: Bug, counted: &RefCell<Notes>) {
                     Bug::None | Bug::CountsEarly | Bug::WaitsAnew => as_frame(&book.notes),
                 };
                 for peer in &peers {
-                    // An unreachable peer gets the notes with the next broadcast.
+                    // Ignore send failures, because the next broadcast resends everything.
                     seat.link.try_send(**peer, Class::Rpc, frame.clone()).unwrap_or_default();
                 }
             }

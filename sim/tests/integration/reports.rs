@@ -84,12 +84,13 @@ fn command_and_help_replies_match_the_command_table() {
     check(&rows.join("\n").replace("\"…\"", "…"));
 }
 
-/// The name of a command or subcommand in the replies of `COMMAND`.
+/// Returns a command's name as `COMMAND` reports it, such as `ping` or `client|list`.
 fn full_name(parent: &str, spec: &Spec) -> String {
     format!("{parent}{}{}", if parent.is_empty() { "" } else { "|" }, spec.name).to_lowercase()
 }
 
-/// Returns an entry of `COMMAND INFO`. Its ACL categories are a wildcard, because the role `users` checks them.
+/// Returns the expected `COMMAND INFO` entry for `spec`. It matches any ACL categories, because the simulator's `users`
+/// role already checks the categories.
 fn info(parent: &str, spec: &Spec) -> Json {
     let flags: Json = spec.flags.iter().filter_map(|flag| flag.as_str()).collect();
     let subcommands: Json = spec.subcommands.iter().map(|it| info(spec.name, it)).collect();

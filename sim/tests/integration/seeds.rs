@@ -1,4 +1,4 @@
-//! Runs fixed seeds of all lanes twice, to check that they pass and are deterministic.
+//! Runs fixed seeds of every lane (simulation mode) twice, to check that they pass and are deterministic.
 //!
 //! `SIM_SEED=0x51f3` runs one seed, and `SIM_SEED=random` a random one, which is printed on failure. `SIM_SEEDS=500`
 //! sets the number of seeds. Other values are an error.
@@ -9,16 +9,17 @@ use sim::campaign::{Campaign, Lane, Summary, repro_line, run};
 use sim::cli::parse_seed;
 use sim::roles::table::{self, Entry};
 
-/// The number of disk lane seeds in the long test mode. The short mode runs a fiftieth of them, and at least one.
-/// `cargo ci sim` runs more, in a release build.
+/// The number of seeds for the embedded-store simulation (`Lane::Disk`) in the long test mode. The short mode runs a
+/// fiftieth as many, and at least one. `cargo ci sim` runs more seeds, in a release build.
 const SEEDS: u64 = 100;
 const EVERYTHING_SEEDS: u64 = 50;
-/// Replica runs are slower, so they get fewer seeds.
+/// The number of seeds for the replication simulation, which is slower than the disk simulation and so gets fewer.
 const REPLICA_SEEDS: u64 = 12;
 const MEMBERS_SEEDS: u64 = 12;
 
-/// Regression seeds of the disk lane, each with the bug that it exposed. New seeds must be found whenever the simulated
-/// sizes or the workload change. Bugs too rare to find again have unit tests in core's `creation.rs`.
+/// Regression seeds for the embedded-store simulation (`Lane::Disk`), each with the bug that it exposed. New seeds must
+/// be found whenever the simulation's parameters or workload change. Bugs too rare to find again have unit tests in
+/// core's `creation.rs`.
 const FIXED: [(u64, &str); 10] = [
     (0xb1, "appends went on after the sync of a segment's file had failed in the background"),
     (0x1e1, "the same, late in a run"),
@@ -32,7 +33,7 @@ const FIXED: [(u64, &str); 10] = [
     (0xc62c, "a start read the header of the last segment twice"),
 ];
 
-/// Regression seeds of the replica lane.
+/// Regression seeds for the replication simulation (`Lane::Replica`), each with the bug that it exposed.
 const FIXED_REPLICAS: [(u64, &str); 3] = [
     (0x89, "the answer to an earlier life of a node was taken for that to another append"),
     (0x5, "a damaged replica was to cut what it knew to be committed, and no longer had"),
@@ -42,7 +43,8 @@ const FIXED_REPLICAS: [(u64, &str); 3] = [
     ),
 ];
 
-/// Regression seeds of the lane `everything`, for runs that take too long to shrink.
+/// Regression seeds for the full-server simulation (`Lane::Everything`). These failures are kept as seeds because
+/// shrinking them into repro files takes too long.
 const FIXED_SERVERS: [(u64, &str); 3] = [
     (0x237, "an oracle expected a node that died while it was joining to be marked as gone"),
     (0x418, "an oracle did not expect a sealed segment to end with a leader's empty entry"),
@@ -63,7 +65,7 @@ fn seeds(long: u64) -> (u64, u64) {
     (0, count.unwrap_or(search_size(long.div_ceil(50), long)))
 }
 
-/// Draws a seed from the operating system's entropy.
+/// Returns a random seed from the operating system's entropy source.
 fn random_seed() -> u64 {
     let mut bytes = [0; 4];
     sierradb_io::Io::os().entropy().fill_secret(&mut bytes);
@@ -75,8 +77,8 @@ fn failures(campaign: &Campaign, summary: &Summary) -> Vec<String> {
     summary.failures.iter().map(|it| format!("{}\n{}", it.violation, line(it))).collect()
 }
 
-/// Runs a lane's seeds, and asserts that no guarantee is violated. Returns the summary if at least `long` seeds have
-/// run.
+/// Runs the simulation mode `lane` over a range of seeds, and asserts that no guarantee is violated. Returns the
+/// summary only if at least `long` seeds have run.
 fn search(lane: Lane, long: u64) -> Option<Summary> {
     let (first_seed, next_seed) = seeds(long);
     let campaign = Campaign::of(lane, first_seed, next_seed);
@@ -125,7 +127,7 @@ fn full_server_simulation_violates_no_guarantee_under_injected_faults() {
     }
 }
 
-/// Commands, subcommands and options that the lane `everything` need not send, each with the reason.
+/// Commands, subcommands and options that the full-server simulation is not required to send, each with the reason.
 const NEVER_SENT: [(&str, &str); 0] = [];
 
 fn assert_every_form_is_sent(summary: &Summary) {

@@ -52,7 +52,8 @@ async fn fill(node: &Node, io: &Io) -> u64 {
     stored
 }
 
-/// Irreversibly trims the first `count` events, by committing the same notes that a retention rule would.
+/// Irreversibly trims the first `count` events, by committing the same internal log records that a retention rule
+/// would.
 async fn expire(node: &Node, io: &Io, count: u64) {
     let trim = Removal::Trim(Targets { partition: PARTITION, sequences: (0..count).collect() });
     for removal in [trim, Removal::Elapsed { elapsed_ms: 0, grace_ms: 0 }] {

@@ -1,4 +1,4 @@
-//! The model of a connection: its protocol, its transaction and its subscriber mode decide which requests run.
+//! Models a connection's RESP version, open transaction and subscriber mode, to predict which requests the server runs.
 
 use bytes::Bytes;
 use sierradb_protocol::command::{AnyCommand, AppendEvent, Command, Memory, table};
@@ -20,8 +20,8 @@ const QUEUED_COMMAND_BYTES: usize = 128;
 #[derive(Debug, Default)]
 pub(super) struct Session {
     pub(super) dialect: Dialect,
-    /// The partition ends when the connection last switched RESP version. Earlier events may still be pushed in the
-    /// previous version.
+    /// The end position of each partition at the connection's last RESP version switch. Events before these positions
+    /// may still be pushed in the previous RESP version.
     pub(super) switched_at: Ends,
     /// The logged-in user, or `None` if the connection has all permissions.
     pub(super) user: Option<String>,
@@ -65,7 +65,7 @@ impl Session {
 }
 
 impl Transaction {
-    /// Queues a command, or says why the server must refuse it.
+    /// Queues a command, or returns the error with which the server must refuse it.
     fn add(&mut self, command: &AnyCommand, limit_bytes: u64) -> Result<(), Refusal> {
         let command = command.as_base().ok_or(Refusal::NotInTransaction)?;
         let bytes = match (events_of(command), command) {
@@ -147,7 +147,8 @@ impl Client<'_> {
         Ok(true)
     }
 
-    /// Whether the request did not run, because of its syntax, the user's permissions or the subscriber mode.
+    /// Returns whether the server rejected the request without running it, because of a syntax error, missing
+    /// permissions or subscriber mode.
     fn is_rejected(
         &mut self,
         pending: &mut Pending,
@@ -186,7 +187,8 @@ impl Client<'_> {
         Ok(false)
     }
 
-    /// Returns whether the reply is a `NOAUTH` that a change of the user explains.
+    /// Returns whether the reply is a `NOAUTH` error that is acceptable because the logged-in user's account was
+    /// modified after the connection opened.
     fn has_lost_login(&self, reply: Reply<'_>) -> bool {
         let (Some(user), Some(link)) = (&self.session.user, &self.link) else { return false };
         matches!(reply.value, Value::Error { code, text } if *code == ErrorCode::NoAuth || text.contains("because of: NOAUTH"))
@@ -288,7 +290,7 @@ impl Client<'_> {
         }
     }
 
-    /// Whether the reply is an error that a fault explains.
+    /// Returns whether the reply is an error that is acceptable because an injected fault may have caused it.
     pub(super) fn is_excused(
         &self,
         pending: &Pending,

@@ -179,8 +179,8 @@ impl Client<'_> {
             // model.
             Ok(AnyCommand::AclShare(_))
                 if self.seat.spec().has_local_users() || self.seat.spec().has_shared_users() => {}
-            // Skip `EGROUP` for limited users: access depends on the group's filter, which the permissions model does
-            // not know.
+            // Skip `EGROUP` for users with restricted permissions. Their access depends on the group's filter, which
+            // the permissions model does not track.
             Ok(AnyCommand::EGroup(_))
                 if self.session.user.is_some() && self.seat.spec().has_groups() => {}
             _ => drop(self.push(draw, request)),
@@ -217,7 +217,8 @@ impl Client<'_> {
         self.push(draw, request).into_iter().for_each(|it| it.append = Some(append.clone()));
     }
 
-    /// Adds an append that the ledger does not know, so that the run fails if the server stores it.
+    /// Adds an append to the output without recording it in the ledger of submitted appends, so that the simulation
+    /// fails if the server stores it.
     fn add_forbidden_append(&mut self) {
         let request = format!("EAPPEND {}0 AfterTheEnd", self.samples.own_prefix());
         encoding::write_array(&words(&request), &mut self.output);
@@ -324,7 +325,8 @@ impl Client<'_> {
                 .for_each(|it| it.append = Some(append.retry(world)));
             return Ok(());
         }
-        // Avoid removable events, because the server does not compare content once an event is erased.
+        // Do not pick an event that may get erased, because the server cannot compare a duplicate's content with an
+        // erased event.
         let Some(seen) = self.samples.stored(draw).filter(|it| !it.is_removable()) else {
             return Ok(());
         };
@@ -477,7 +479,7 @@ impl Client<'_> {
         }
     }
 
-    /// An `EMAPPEND` with so many events that the server parses and stores it on another thread.
+    /// Builds an `EMAPPEND` with so many events that the server parses and stores it on another thread.
     fn many_events(&mut self, draw: &mut Prng, key: Uuid) -> Vec<Bytes> {
         let (stream, mut request) = (self.samples.stream(), words(&format!("EMAPPEND {key}")));
         let has_ids = draw.chance(1, 2);

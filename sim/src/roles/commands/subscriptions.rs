@@ -32,7 +32,8 @@ enum Form {
     Pattern { name: Bytes, glob: Bytes },
 }
 
-/// The bounds of a source's next event: it is at `least` or later, and no event from `most` on may be skipped.
+/// The range in which the next event delivered from a stream or partition must lie. The event is at `least` or later,
+/// and no event from `most` on may be skipped.
 #[derive(Debug)]
 struct Position {
     source: Source,
@@ -53,10 +54,11 @@ pub(super) struct Subscription {
     /// The subscription count expected in the initial `subscribe` frame. `None` once that frame has arrived.
     greeting: Option<u64>,
     has_told_ahead: bool,
-    /// The messages that a pattern must still deliver for its last event, as channels and event ids.
+    /// The messages that a pattern subscription must still deliver for its latest event, one per matching channel, as
+    /// (channel, event id) pairs.
     repeats: VecDeque<(Bytes, u128)>,
     starts: Starts,
-    /// The log bounds of the request that started the subscription.
+    /// Lower and upper bounds on where each partition ended when the server ran the subscribe request.
     bounds: Bounds,
 }
 
@@ -143,8 +145,8 @@ impl Subscription {
                 .any(|it| self.form.owes(world, it, it.source.end(world, floors)))
     }
 
-    /// Checks the order and the window for a delivered event. The client may have acknowledged the cursors below
-    /// `permitted`.
+    /// Checks that a delivered event is in order and within the flow-control window. `permitted` is one past the
+    /// highest cursor that an in-flight `EACK` may already have acknowledged.
     fn deliver(&mut self, world: &World, seen: &Seen, permitted: u64) -> Checked {
         if world.has_removals
             && !self.positions.iter().any(|it| it.source.position(seen) == Some(it.most))

@@ -22,7 +22,8 @@ pub(super) const MANY_EVENTS: usize = 1_000;
 /// A time that is earlier than the clocks of the servers.
 const EARLY_MS: u64 = 1_700_000_000_000;
 
-/// Generates argument values for one actor. A drawn append must be registered in the ledger before it is sent.
+/// Generates random argument values for one actor's requests. The caller must record each generated append in the
+/// ledger before sending it.
 #[derive(Debug)]
 pub(in crate::roles) struct Samples<'a> {
     seat: &'a Seat,
@@ -67,7 +68,7 @@ impl<'a> Samples<'a> {
         }
     }
 
-    /// Draws a request for `entry`.
+    /// Generates a random request for the command table entry `entry`.
     pub(in crate::roles) fn request(&mut self, draw: &mut Prng, entry: Entry) -> Vec<Bytes> {
         self.sources.clear();
         self.has_write_id = false;
@@ -77,7 +78,8 @@ impl<'a> Samples<'a> {
         entry.draw(draw, self)
     }
 
-    /// Returns the prefix of the streams that only this actor uses. These streams have their default keys.
+    /// Returns the name prefix of the streams that only this actor uses. Their partition keys are derived from their
+    /// names.
     pub(super) fn own_prefix(&self) -> String {
         format!("app{}-", self.seat.number)
     }
@@ -284,7 +286,8 @@ impl<'a> Samples<'a> {
         }
     }
 
-    /// A value for an argument of the commands that store and read events.
+    /// Generates a value for the argument `name` of a command that stores or reads events. Returns `None` for other
+    /// arguments.
     fn event_value(&mut self, draw: &mut Prng, entry: Entry, name: &str) -> Option<String> {
         let is_append = matches!(entry.command.name, "EAPPEND" | "EMAPPEND" | "EWRITE");
         let is_removal = matches!(entry.command.name, "EERASE" | "EERASURE" | "ETRIM" | "ERETAIN");
@@ -400,7 +403,8 @@ impl Values for Samples<'_> {
                 self.has_event_id = draw.chance(2, 3) && !self.has_write_id;
                 self.has_event_id
             }
-            // The ledger recognises an event without an id by its metadata.
+            // Always give metadata to an event without an id, because the ledger uses the metadata to identify the
+            // event.
             "metadata" if !self.has_event_id => true,
             "partition_key" if self.needs_key() => draw.chance(19, 20),
             "version" | "filter" | "tag" | "text" | "event_name" => draw.chance(1, 3),

@@ -1,4 +1,5 @@
-//! Checks P34: every command on every node derives a stream's partition key by the key rule of the database.
+//! Checks guarantee P34: every command on every node derives a stream's partition key from the stream name according to
+//! the database's `key_rule` setting.
 
 use sierradb_io::Prng;
 use sierradb_protocol::id::default_partition_key;
@@ -19,7 +20,8 @@ pub(super) fn default_key(spec: &RunSpec, name: &str) -> Uuid {
     default_partition_key(text.as_bytes())
 }
 
-/// Checks the key rule that a node reports, and that the node finds streams whose partition keys are not given.
+/// Checks that the node reports the configured `key_rule`, and that it finds streams by name alone, without an explicit
+/// partition key.
 pub(super) async fn probe(words: &Vocabulary<'_>, machine: usize, draw: &mut Prng) -> Checked {
     let (seat, world) = (words.seat, &words.seat.stage.world);
     let Some(mut link) = seat.connect(machine).await else { return Ok(()) };

@@ -19,7 +19,7 @@ use crate::workload::stage::now_ms;
 
 /// The maximum number of pages per read, and of events per subscription.
 const MOST: (usize, usize) = (6, 150);
-/// How long a page or a frame may take in a healthy cluster.
+/// The maximum wait for a page of results or a subscription frame while the cluster is healthy.
 const PATIENCE_MS: u64 = 10_000;
 /// How long a subscription waits for new events.
 const LISTEN_MS: u64 = 500;
@@ -201,7 +201,7 @@ pub(super) async fn follow(words: &Vocabulary<'_>, machine: usize, draw: &mut Pr
             continue;
         }
         let Some(event) = answer::pushed(&frame)? else {
-            // The `commands` role checks the frames that end a subscription.
+            // This frame ends the subscription. It is not checked here, because the `commands` role covers such frames.
             return Ok(());
         };
         let seen = take(words, &wanted, event)?;

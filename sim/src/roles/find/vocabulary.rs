@@ -1,4 +1,4 @@
-//! The keys, streams, names and tags of this role, and the filters that are drawn from them.
+//! The partition keys, streams, event names and tags that the `find` role uses, and random filters built from them.
 
 use sierradb_io::Prng;
 use sierradb_protocol::id::default_partition_key;
@@ -10,10 +10,11 @@ use super::{keys, pick};
 use crate::roles::Seat;
 use crate::violation::{Checked, require};
 
-/// Event names. The other clients use the last two as well.
+/// The event names that this role writes and filters by. Other simulated clients also write `Event0` and `Event1`.
 pub(super) const NAMES: [&str; 5] = ["Opened", "Enrolled", "Geändert", "Event0", "Event1"];
 pub(super) const TAGS: [&str; 6] = ["a", "ab", "course:1", "course:2", "student:1", "größe 9"];
-/// Stream prefixes for filters. They end at, before or after the end of a stream's category, such as `cart-`.
+/// Stream name prefixes for filters. Some equal a stream category such as `cart-`, and others are shorter or longer
+/// than a category.
 const PREFIXES: [&str; 10] =
     ["cart-", "cart", "c", "cart-{", "bill:", "bill:{t", "t", "k0-", "k1-s0", "none/"];
 /// A time that is earlier than the clocks of the servers.
@@ -76,7 +77,7 @@ impl<'a> Vocabulary<'a> {
         keys::default_key(self.seat.spec(), stream) == topic.key
     }
 
-    /// Draws a name or a UUID that specifies the key of `topic`.
+    /// Returns the partition key of `topic` in a randomly chosen form: a UUID, or a name that the key derives from.
     pub(super) fn key(&self, topic: &Topic, draw: &mut Prng) -> Key {
         let stream = pick(draw, &topic.streams);
         match topic.name.as_ref().filter(|_| draw.chance(3, 4)) {
@@ -86,7 +87,7 @@ impl<'a> Vocabulary<'a> {
         }
     }
 
-    /// Draws a selector with at least one tag, name or prefix.
+    /// Generates a random selector with at least one tag, event name or stream prefix.
     pub(super) fn selector(&self, draw: &mut Prng) -> Selector {
         let mut selector = Selector::new();
         for _ in 0..pick(draw, &[1, 1, 1, 2, 2, 4]) {
@@ -103,7 +104,7 @@ impl<'a> Vocabulary<'a> {
         selector
     }
 
-    /// Draws a filter that is not empty.
+    /// Generates a random non-empty filter.
     pub(super) fn filter(&self, draw: &mut Prng) -> Filter {
         let mut filter = Filter::default();
         for _ in 0..pick(draw, &[0, 1, 1, 1, 1, 2, 3]) {
@@ -120,7 +121,7 @@ impl<'a> Vocabulary<'a> {
         if draw.chance(1, 3) { filter.without_payload() } else { filter }
     }
 
-    /// The number of events that clients have seen in a partition.
+    /// Returns the number of events that clients have observed in a partition, which is a lower bound on its length.
     pub(super) fn floor(&self, partition: u16) -> u64 {
         self.seat.stage.world.ledger.borrow().sequence_floor(partition)
     }
@@ -130,7 +131,7 @@ impl<'a> Vocabulary<'a> {
         since_ms.is_some() && self.seat.healthy_since_ms() == since_ms
     }
 
-    /// Requires that a fault explains the error of a read.
+    /// Checks that a read error could have been caused by an injected fault, and reports a violation otherwise.
     pub(super) fn excuse(&self, since_ms: Option<u64>, code: ErrorCode, text: &str) -> Checked {
         let is_explained = self.seat.excuses_read(code, text, self.has_stayed_calm(since_ms))?;
         require(is_explained, "filter", "refused", || format!("{code} {text}"))

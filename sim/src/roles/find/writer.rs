@@ -128,8 +128,8 @@ impl<'a> Writer<'a> {
         Ok(())
     }
 
-    /// Occasionally picks an earlier write to retry. If that write is stored, may add a tag to it, so that its event
-    /// ids conflict.
+    /// Occasionally picks an earlier write to retry. If that write is already stored, sometimes adds a tag, so that the
+    /// retry reuses the event ids with different content.
     fn earlier(&self, draw: &mut Prng) -> Option<Write> {
         let writes = self.writes.borrow();
         let recent = writes.rchunks(pick(draw, &[3, 100])).next()?;
@@ -170,7 +170,7 @@ impl<'a> Writer<'a> {
             first.event.expected_version =
                 self.version(topic, first.event.stream_id.as_str(), draw);
         }
-        // Writes are numbered per key, so that different keys use the same write ids.
+        // Number the writes per partition key, to test that equal write ids under different keys do not collide.
         let nth = self.writes.borrow().iter().filter(|it| it.key == topic.key).count();
         let write_id = draw.chance(3, 4).then(|| Bytes::from(format!("w{nth}")));
         if write_id.is_none() && draw.chance(1, 2) {
@@ -193,7 +193,7 @@ impl<'a> Writer<'a> {
         // Large payloads fill and seal segments, but are too slow when sockets read only 7 bytes at a time.
         let large = if seat.spec().machine.chunk_bytes == 7 { 300 } else { 9_000 };
         event.payload = payload(serial, 0, pick(draw, &[0, 20, 300, large, large]));
-        // The ledger recognises an event without an id by its metadata.
+        // Use unique metadata, because the ledger identifies an event that has no id by its metadata.
         event.metadata = format!("find-{}-{serial}", seat.number).into();
         event.timestamp_ms = draw.chance(1, 4).then(|| EARLY_MS + draw.below(4) * 40_000_000_000);
         WriteEvent::new(event, (0..draw.below(4)).map(|_| pick(draw, &TAGS).into()).collect())
@@ -227,8 +227,8 @@ impl<'a> Writer<'a> {
         }
     }
 
-    /// Checks the reply to a successful write. `sequences` has the first sequence of the pipeline's previous write to
-    /// each partition.
+    /// Checks the reply to a successful write. `sequences` maps each partition to the first sequence number of this
+    /// pipeline's previous write to that partition.
     fn judge_stored(
         &self,
         Sent { write, attempt, is_first, .. }: &Sent,
@@ -242,7 +242,7 @@ impl<'a> Writer<'a> {
             format!("the write got the key {}, not {}", written.partition_key, write.key)
         })?;
         let is_only = world.ledger.borrow().op(attempt.op).attempts == 1;
-        // A cluster node may retry a write internally.
+        // In a cluster, even a first attempt may be reported as `repeated`, because a node may retry it internally.
         let is_right = !write.is_conflict
             && if written.repeated { !(is_only && is_single) } else { !attempt.was_stored };
         require(is_right, "conditions", "repeated", || format!("{attempt:?} got {written:?}"))?;

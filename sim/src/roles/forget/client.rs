@@ -21,7 +21,7 @@ use crate::workload::stage::sleep_ms;
 /// The reply timeouts during and after the fault phase. They are long because an erasure needs many round trips.
 const PATIENCE_MS: (u64, u64) = (3_000, 15_000);
 
-/// How often the logs are read while faults strike, and afterwards.
+/// The interval between checks of the servers' logs, during and after the fault phase respectively.
 const WATCH_MS: (u64, u64) = (100, 500);
 
 /// How often new replicas are searched for erased content during membership changes.
@@ -38,7 +38,7 @@ pub(super) struct Stream {
 
 pub(super) struct Application<'a> {
     pub(super) seat: &'a Seat,
-    /// The streams of this role. The first one gets the large events.
+    /// The streams that this role writes. `Action::Fill` appends its large events to the first stream.
     pub(super) streams: Vec<Stream>,
     pub(super) writes: RefCell<Vec<Write>>,
     pub(super) serial: Cell<u32>,
@@ -87,7 +87,8 @@ impl<'a> Application<'a> {
             .expect("there are four such streams")
     }
 
-    /// Resets the model after a restore or a recovery, which may have undone writes and rules.
+    /// Resets the model if a restore or recovery has happened since the last call, because that may have undone writes
+    /// and retention rules.
     pub(super) fn follow_era(&self) {
         if self.era.replace(self.seat.stage.era()) != self.seat.stage.era() {
             self.writes.take();
@@ -96,7 +97,8 @@ impl<'a> Application<'a> {
         }
     }
 
-    /// Periodically checks new removal notes and searches files for erased content. Returns only on a violation.
+    /// Periodically checks new erase and trim records in the log, and searches files for erased content. Returns only
+    /// on a violation.
     pub(super) async fn watch(&self) -> Checked {
         loop {
             let pause_ms = if self.seat.stage.is_quiet() { WATCH_MS.1 } else { WATCH_MS.0 };
@@ -160,14 +162,14 @@ impl<'a> Client<'a> {
         }
     }
 
-    /// The next reply. If none arrives in time, the connection is closed.
+    /// Returns the next reply. On a timeout, closes the connection and returns `None`.
     pub(super) async fn next(&mut self) -> Option<Value> {
         let patience_ms = if self.seat.stage.is_quiet() { PATIENCE_MS.1 } else { PATIENCE_MS.0 };
         self.link.as_mut()?.reply(patience_ms).await
     }
 
-    /// Returns the next reply, or `None` on a timeout or an error that a fault can cause. The finale checks that such
-    /// errors stop after the faults.
+    /// Returns the next reply, or `None` on a timeout or an error that an injected fault can cause. The `finale` module
+    /// checks that such errors stop once fault injection ends.
     pub(super) async fn outcome(&mut self) -> Result<Option<Value>, Violation> {
         let reply = self.next().await;
         mandates::check(&self.seat.stage)?;

@@ -20,8 +20,8 @@ use crate::workload::stage::{now_ms, sleep_ms};
 
 const KEY: &str = "PARTITION_KEY 550e8400-e29b-41d4-a710-046655440000";
 
-/// The retention rule covers the streams that begin with `t`. The names have no category prefix, so the secondary index
-/// cannot tell `kept` apart from the covered streams.
+/// Two streams that the retention rule covers (prefix `t`), and one that it does not. None of the names has a category
+/// prefix, so the secondary index cannot tell the three streams apart.
 const STREAMS: [&str; 3] = ["t1", "t2", "kept"];
 
 /// The payload of the corrupt transaction.
@@ -33,7 +33,8 @@ struct Bench {
     lens: BTreeMap<&'static str, u64>,
 }
 
-/// Runs the check on a new machine with the same deliberate bugs enabled as the host `like`.
+/// Tests retention with a corrupt transaction on a new machine, which has the same deliberate bugs enabled as the host
+/// `like`.
 pub(super) async fn check(like: &SimHost, seed: u64) -> Checked {
     let mut bench = Bench { server: Scratch::start(like, seed, 0).await?, lens: BTreeMap::new() };
     let result = bench.run(&mut Prng::new(seed)).await;
@@ -56,7 +57,8 @@ impl Bench {
 
         let (limit, kept) = pick(draw, &[("AGE 1", 0), ("COUNT 1", 1)]);
         self.server.ask(&format!("ERETAIN SET t {limit}")).await?;
-        // Trimming must stop before a corrupt transaction that also has an event of a kept stream.
+        // Trimming must stop before a corrupt transaction if that transaction also has an event of the stream `kept`,
+        // which the retention rule does not cover.
         let least_first = |(stream, len): (&&'static str, &u64)| match *stream {
             "t1" | "t2" if rotten.contains(stream) && rotten.contains(&"kept") => {
                 (*stream, lens_before.get(stream).copied().unwrap_or(0))

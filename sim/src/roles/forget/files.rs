@@ -20,10 +20,11 @@ use crate::workload::stage::now_ms;
 /// back.
 const SEARCH_MS: u64 = 2_000;
 
-/// The state of the searches for erased content in the current era.
+/// The state of the search for erased content in server files. It is reset after a restore or recovery.
 #[derive(Debug, Default)]
 pub(super) struct Files {
-    /// The paths of each machine's files before an erasure. A file deleted since then may still be on the device.
+    /// The file paths seen on each machine, recorded before each erasure. They are kept because a file that was deleted
+    /// since then may still be on the disk, and must be searched too.
     names: BTreeMap<usize, BTreeSet<PathBuf>>,
     /// Each machine's count of disk operations at its last search, used to skip unchanged disks.
     operations: BTreeMap<usize, u64>,
@@ -73,8 +74,8 @@ impl Files {
             let image = Durable::new(&machine.host, DIR, *bucket);
             let mut events =
                 std::iter::from_fn(|| reader.next_frame(&image).ok()).flat_map(|it| it.events);
-            // A frame without salt cannot redact content that is shorter than the four bytes which preserve its
-            // checksum.
+            // Ignore content shorter than four bytes. In an unsalted frame it cannot be redacted, because redaction
+            // needs four bytes to preserve the frame's checksum.
             let found = events.find(|it| {
                 it.is_removable() && content_bytes(it) >= 4 && words.contains(&word_of(it.id))
             });
@@ -85,8 +86,8 @@ impl Files {
         Ok(())
     }
 
-    /// Checks which events are redacted as soon as one of the bucket's first two segments is compacted. A later check
-    /// could miss a premature compaction, because the trim may have become final by then.
+    /// As soon as one of the bucket's first two segments is compacted, checks that no event's content was dropped
+    /// prematurely. A later check could miss this, because the trim may have become irreversible by then.
     pub(super) fn check_compactions(&mut self, seat: &Seat, bucket: u16) -> Checked {
         for number in seat.members() {
             let files = View::new(&seat.fleet().machine(number).host, DIR).durable();

@@ -81,7 +81,7 @@ impl Client<'_> {
             }
             sleep_ms(POLL_MS).await;
             self.seat.until_calm().await;
-            // Bit rot may have left a bucket without a majority.
+            // Give up if the cluster is still unhealthy, because bit rot may have left a bucket without a majority.
             let Some(since_ms) = self.seat.healthy_since_ms() else { return Ok(()) };
             deadline.take_if(|(since, _)| *since != since_ms);
             let (_, deadline_ms) = *deadline.get_or_insert((since_ms, now_ms() + PATIENCE_MS));
@@ -135,8 +135,8 @@ impl Client<'_> {
         Ok(true)
     }
 
-    /// Returns whether every replica has compacted each sealed segment in which irreversibly trimmed events take up at
-    /// least a third.
+    /// Returns whether every replica has compacted all sealed segments that are due. A segment is due once irreversibly
+    /// trimmed events take up at least a third of its size.
     fn is_compacted(&mut self) -> bool {
         let (fleet, least) = (self.seat.fleet(), self.seat.spec().settings.segment_size_bytes / 3);
         let sizes: BTreeMap<_, _> =

@@ -1,6 +1,6 @@
-//! Checks that appends do not use the reserve of a small disk, and that they resume once a retention rule frees space.
+//! Checks that appends stop before they use a disk's reserved free space, and resume once a retention rule frees space.
 //!
-//! The other roles need their servers to accept appends after the faults, so this step has a server of its own.
+//! This check runs on a separate server, because other roles need the main servers to keep accepting appends.
 
 use sierradb_io::Prng;
 use sierradb_io::sim::{Fault, SimHost};
@@ -13,7 +13,7 @@ use crate::workload::stage::{now_ms, sleep_ms};
 
 const RESERVE_BYTES: u64 = 1 << 20;
 
-/// Runs the check on a new machine with the same deliberate bugs enabled as the host `like`.
+/// Runs the full-disk test on a new machine, which has the same deliberate bugs enabled as the host `like`.
 pub(super) async fn check(like: &SimHost, seed: u64) -> Checked {
     let mut server = Scratch::start(like, seed, RESERVE_BYTES).await?;
     let result = run(&mut server, &mut Prng::new(seed)).await;
@@ -27,7 +27,7 @@ async fn run(server: &mut Scratch, draw: &mut Prng) -> Checked {
     let append = format!("EAPPEND sensor E PAYLOAD {}", "x".repeat(pick(draw, &[9_000, 25_000])));
     while is_stored(server, &append).await? {}
 
-    // Index files and checkpoints may use a part of the reserve.
+    // Require only half of the reserved space to be free, because index files and checkpoints may use some of it.
     let left_bytes = server.free_bytes().await?;
     require(left_bytes > RESERVE_BYTES / 2, "retention", "reserve-used", || {
         format!("appends have left {left_bytes} bytes of the reserve")

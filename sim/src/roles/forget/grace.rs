@@ -1,5 +1,5 @@
-//! Gives one node a grace period of 0. [`crate::oracle::mandates`] checks that the longer period of the other nodes
-//! still applies.
+//! Sets the trim grace period (how long a trim can be undone) to 0 on one node. [`crate::oracle::mandates`] checks that
+//! the cluster still honours the other nodes' longer grace period.
 
 use super::client::{Client, require_reply};
 use crate::roles::Role;

@@ -1,4 +1,4 @@
-//! Sends `EERASURE`, and compares its replies with the durable notes.
+//! Sends `EERASURE`, and compares its replies with the erase and trim records in the durable log.
 
 use std::collections::BTreeSet;
 
@@ -59,8 +59,8 @@ impl Client<'_> {
             records.extend(page.erasures);
             next = page.next;
         }
-        // After a restore or repair, an event can stay redacted although its erasure note is lost, so the list cannot
-        // be predicted.
+        // Skip the comparison after a restore or repair. An event can then stay redacted although its erasure record is
+        // lost, so the model cannot predict the list.
         if self.seat.stage.era() > 0 {
             return Ok(());
         }

@@ -1,4 +1,4 @@
-//! Sends `EERASE` and `ETRIM`, and checks that the result in each reply is recorded in durable removal notes.
+//! Sends `EERASE` and `ETRIM`, and checks that the result in each reply is durably recorded in the log.
 
 use sierradb_io::Prng;
 use sierradb_protocol::reply::Erased;
@@ -53,8 +53,8 @@ impl Client<'_> {
                     let mut targets = vec![pick(draw, &events), pick(draw, &events)];
                     let others = self.app.stream(draw).committed(self.world);
                     targets.extend(draw.pick(&others).cloned());
-                    // Also erase an event with a run of zeros. Its frame has an XOR mask, which redaction must keep
-                    // although the filler would not need one.
+                    // Also erase an event whose payload has many consecutive zeros, which makes the store XOR-mask its
+                    // frame. This tests that redaction keeps the mask even though the replacement bytes need none.
                     targets.extend(
                         events
                             .iter()
@@ -92,7 +92,7 @@ impl Client<'_> {
         let mut neighbours = small.committed(self.world);
         neighbours.retain(|it| it.payload.len() == NEIGHBOUR_BYTES);
         let [first, rest @ ..] = neighbours.as_slice() else { return Ok(()) };
-        // The first erasure of a database takes longer, because it enables the feature.
+        // Erase one event before the race. A database's first erasure is slow, because it enables the erasure feature.
         self.erase(std::slice::from_ref(first), None, draw).await?;
 
         self.trim(large, end).await?;
@@ -127,8 +127,9 @@ impl Client<'_> {
         Ok(reply)
     }
 
-    /// Finds the smallest number of removal notes, no lower than `floors`, after which all `events` (of one partition)
-    /// satisfy `is_right`. Records that later reads must reflect those notes. Returns false if no such number exists.
+    /// Finds the shortest prefix of the bucket's removal log records, with at least the length in `floors`, after which
+    /// all `events` (of one partition) satisfy `is_right`. Marks that prefix as acknowledged, so later reads must
+    /// reflect it. Returns false if there is no such prefix.
     pub(super) fn acknowledge(
         &self,
         events: &[Seen],

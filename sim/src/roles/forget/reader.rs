@@ -26,7 +26,7 @@ const PIPELINE: usize = 3;
 /// How long a subscription waits for its next frame.
 const LISTEN_MS: u64 = 100;
 
-/// The command of a read.
+/// The read command that a query uses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Form {
     Scan,
@@ -54,7 +54,7 @@ struct Query<'a> {
     range: std::ops::Range<u64>,
     count: u64,
     floors: Floors,
-    /// The minimum number of events in the stream or partition.
+    /// The number of events known to be committed in the stream or partition when the read was sent.
     least: u64,
     /// The start sequence of each partition, for the `EALL` cursor.
     cursor: Vec<u64>,
@@ -298,7 +298,8 @@ impl Client<'_> {
     /// Subscribes briefly to a stream, and checks that a `trimmed` frame announces each gap in the versions.
     async fn follow(&mut self, stream: &Stream) -> Checked {
         let Some(mut link) = self.link.take() else { return Ok(()) };
-        // In a cluster, the subscription's node may not have applied the acknowledged removals yet.
+        // Require acknowledged removals to be visible only on a single server, because a cluster node may not have
+        // applied them yet.
         let is_single = self.seat.is_single(link.machine);
         let floors = &if is_single { self.world.acknowledged_removals() } else { Floors::new() };
         let line =
@@ -325,8 +326,8 @@ impl Client<'_> {
     }
 }
 
-/// Returns whether `version` can be the first untrimmed version among `events`. For `None`, returns whether all
-/// versions below `least` can be trimmed.
+/// Returns whether the model allows `version` to be the first untrimmed version among `events`. If `version` is `None`,
+/// returns whether all versions below `least` may have been trimmed.
 fn may_be_first(window: Window<'_>, events: &[Seen], version: Option<u64>, least: u64) -> bool {
     let mut earlier = events.iter().filter(|it| it.version < version.unwrap_or(least));
     earlier.all(|it| window.may_hide(it.position()))

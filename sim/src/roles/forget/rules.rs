@@ -114,7 +114,8 @@ impl<'a> Client<'a> {
         require_reply(is_right, "retention", &line, &reply).map(|()| true)
     }
 
-    /// Sends a dry run, which must trim nothing and must not count events that the rule has to keep.
+    /// Sends `ERETAIN SET … DRYRUN`, which must trim nothing. Its estimate must not include events that the retention
+    /// rule has to keep.
     async fn estimate(&mut self, rule: &RetentionRule) -> Checked {
         let line = format!("{} DRYRUN", set_line(rule));
         let Some(reply) = self.ask(&line).await? else { return Ok(()) };

@@ -19,10 +19,10 @@ use crate::violation::{Checked, Violation, require};
 use crate::workload::answer;
 use crate::workload::judge::Attempt;
 
-/// A client's timestamp that is years older than any retention rule allows.
+/// A client-supplied event timestamp that is years older than the age limit of any retention rule.
 const EARLY_MS: u64 = 1_600_000_000_000;
 
-/// The payload size of the small events that share their frames with large ones.
+/// The payload size of the small events that are written in the same transaction (log frame) as large events.
 pub(super) const NEIGHBOUR_BYTES: usize = 40;
 
 /// A transaction that is registered in the ledger.
@@ -30,7 +30,7 @@ pub(super) const NEIGHBOUR_BYTES: usize = 40;
 pub(super) struct Write {
     op: OpId,
     request: Vec<Bytes>,
-    /// The event whose unique tag the write's condition requires to be absent.
+    /// If set, the write is conditional: it may succeed only if this earlier event's unique tag is no longer visible.
     rival: Option<Seen>,
 }
 
@@ -80,8 +80,8 @@ impl Client<'_> {
         Ok(())
     }
 
-    /// Appends an event, plus a second event that occupies the id of the first event's future erasure notice. Returns
-    /// the first event if the transaction committed.
+    /// Appends two events to provoke an id collision: the second has the id that the server would give to the notice of
+    /// the first event's erasure. Returns the first event if the transaction committed.
     pub(super) async fn take_notice_id(
         &mut self,
         stream: &Stream,

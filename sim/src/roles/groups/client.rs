@@ -24,7 +24,8 @@ pub(super) struct Client<'a> {
     pub(super) kept: Option<Batch>,
     /// The last error that was tolerated as the result of an injected fault.
     pub(super) last_error: String,
-    /// The era in which the current step began. The step sends no more requests once the era has changed.
+    /// The era (number of restores and recoveries so far) when the current step began. The step stops sending requests
+    /// if the era changes.
     era: usize,
 }
 
@@ -95,7 +96,7 @@ impl<'a> Client<'a> {
         let Some(Value::Error { code, text }) = &reply else { return Ok(reply) };
         match code {
             ErrorCode::ReadErr => self.seat.stage.world.read_failed(None, text)?,
-            // Tolerate these errors here. The finale checks that they stop after the faults.
+            // Tolerate these errors here. The `finale` module checks that they stop once fault injection ends.
             ErrorCode::TryAgain
             | ErrorCode::ClusterDown
             | ErrorCode::Timeout
@@ -108,7 +109,7 @@ impl<'a> Client<'a> {
     }
 }
 
-/// Fails the run because of this reply.
+/// Returns a violation that reports an unexpected reply to an `EGROUP` subcommand.
 pub(super) fn unexpected(subcommand: &str, reply: &Value) -> Checked {
     require(false, "group", "reply", || format!("{subcommand} got {:.300}", format!("{reply:?}")))
 }

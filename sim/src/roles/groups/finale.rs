@@ -8,11 +8,11 @@ use super::worker::IDS_ONLY;
 use crate::violation::{Checked, Violation, require};
 use crate::workload::stage::{now_ms, sleep_ms};
 
-/// How long a healthy cluster may deliver nothing although events are left.
+/// How long the group may make no progress in a healthy cluster before it is reported as stuck.
 const PATIENCE_MS: u64 = 15_000;
 const POLL_MS: u64 = 200;
-/// The maximum number of batches in one drain, after which only the progress so far is checked. Needed because some
-/// server configurations return one event per batch.
+/// The number of batches after which `drain` stops early and checks only the progress so far. The limit is needed
+/// because some server configurations return only one event per batch.
 const MOST_BATCHES: u32 = 80;
 
 impl Client<'_> {
@@ -27,7 +27,7 @@ impl Client<'_> {
                 self.seat.until_calm().await;
                 progress_ms = now_ms();
             }
-            // Bit rot may have left a bucket without a majority.
+            // Give up if the cluster is still unhealthy, because bit rot may have left a bucket without a majority.
             let Some(since_ms) = self.seat.healthy_since_ms() else { return Ok(()) };
             let before = places.clone();
             if self.prepare(draw).await? {

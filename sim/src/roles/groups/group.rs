@@ -1,4 +1,4 @@
-//! The group that the clients of one actor share: its definition and its model.
+//! The definition and the model of the consumer group that one actor's workers and operator share.
 
 use std::cell::{Cell, RefCell};
 
@@ -9,7 +9,7 @@ use super::pick;
 use crate::oracle::group::GroupModel;
 use crate::roles::{Seat, words};
 
-/// Filters over the events of the other clients and of the role `find`.
+/// Filter arguments for `EGROUP CREATE`. They match events written by the ordinary clients and the `find` role.
 const FILTERS: [&str; 7] = [
     "",
     "",
@@ -25,7 +25,7 @@ pub(super) struct Group<'a> {
     pub(super) name: RefCell<String>,
     /// The arguments of `EGROUP CREATE` after the group name. Empty until they are generated on first use.
     arguments: RefCell<String>,
-    /// Whether a `CREATE` has succeeded in this era.
+    /// Whether `EGROUP CREATE` has succeeded since the last restore or recovery.
     pub(super) exists: Cell<bool>,
     pub(super) model: RefCell<GroupModel>,
     era: Cell<usize>,
@@ -45,19 +45,21 @@ impl<'a> Group<'a> {
         }
     }
 
-    /// A consumer name that was never used.
+    /// Returns a consumer name that has not been used before.
     pub(super) fn new_consumer(&self) -> String {
         format!("w{}", self.consumers.replace(self.consumers.get() + 1))
     }
 
-    /// Updates the model after a restore or recovery, and returns the current era.
+    /// Updates the model if a restore or recovery has happened since the last call. Returns the current era (number of
+    /// restores and recoveries so far).
     pub(super) fn follow_era(&self) -> usize {
         let era = self.seat.stage.era();
         if self.era.replace(era) == era {
             return era;
         }
         self.model.borrow_mut().begin_era();
-        // Abandon a group whose `CREATE` went unanswered in the previous era, because its start position is unknown.
+        // If `CREATE` was not acknowledged before the restore or recovery, abandon the group, because its start
+        // position is unknown.
         if !self.exists.replace(false) {
             self.abandon();
         }
@@ -70,13 +72,13 @@ impl<'a> Group<'a> {
         self.forget();
     }
 
-    /// Discards the definition, so that the next `CREATE` draws a new one.
+    /// Discards the group's definition, so that the next `EGROUP CREATE` uses new random arguments.
     pub(super) fn forget(&self) {
         self.arguments.take();
         self.exists.set(false);
     }
 
-    /// The arguments of `CREATE`, which are drawn at the first call.
+    /// Returns the `EGROUP CREATE` arguments, which this method generates at random on first use.
     pub(super) fn arguments(&self, draw: &mut Prng) -> String {
         if self.arguments.borrow().is_empty() {
             self.define(draw);
@@ -106,7 +108,8 @@ impl<'a> Group<'a> {
         self.arguments.replace(arguments);
     }
 
-    /// Records a successful `CREATE`. The current ends of the partitions are an upper bound for a start at `LATEST`.
+    /// Records a successful `EGROUP CREATE`. For a group created `FROM LATEST`, also records each partition's current
+    /// end as the highest possible start position.
     pub(super) fn created(&self) {
         if self.exists.replace(true) {
             return;

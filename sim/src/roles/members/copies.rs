@@ -63,7 +63,7 @@ pub(super) async fn start(operator: &mut Operator<'_>, node: u8, is_older: bool)
     };
     operator.begin_changes().await?;
     operator.settle().await?;
-    // A node that has not reconnected to the original yet would mistake the copy for the original.
+    // Wait until all peers have reconnected to the original node. Otherwise a peer would mistake the copy for it.
     operator.seat.until_calm().await;
     let number = fleet.member(node.into());
     let (original, copy) = (fleet.machine(number), fleet.machine(spare));
@@ -87,7 +87,7 @@ pub(super) async fn start(operator: &mut Operator<'_>, node: u8, is_older: bool)
     let began_ms = now_ms();
     copy.exits.take();
     copy.start();
-    // The copy must exit when a peer rejects it, and again at its next start.
+    // Wait for two failed exits: the copied server must exit when a peer rejects it, and again when it restarts.
     while copy.exits.borrow().iter().filter(|exit| exit.is_err()).count() < 2 {
         require(now_ms() < began_ms + 20_000, "members", "copy-keeps-running", || {
             format!("a copy of {} is still running: {:?}", original.name, copy.exits)
@@ -174,7 +174,8 @@ pub(super) async fn diverge(operator: &mut Operator<'_>, node: u8, key: u32) -> 
     )
 }
 
-/// Appends three events without recording them in the model. The last two persist the fact that the first is committed.
+/// Appends three events without recording them in the model. The second and third appends ensure that the log on disk
+/// records the first event as committed.
 async fn append_unrecorded(operator: &Operator<'_>, machine: usize, key: u32) -> Checked {
     let (key, began_ms) = (operator.seat.stage.world.places.home_at(key).key, now_ms());
     for id in (FORKED_ID..).take(3).map(Uuid::from_u128) {

@@ -19,7 +19,7 @@ use crate::workload::stage::now_ms;
 /// The page sizes of the `EALL` reads that collect cursors before the database is replaced.
 const PAGES: [u64; 3] = [2, 10_000, 10_000];
 
-/// For each partition, the number of events that a cursor has seen.
+/// Maps each partition to the number of events before an `EALL` cursor's position.
 type Positions = BTreeMap<u16, u64>;
 
 /// The database id and the cursors that a client obtained before the database was replaced.
@@ -150,7 +150,7 @@ async fn check_rewound(
     Ok(Some(()))
 }
 
-/// The first sequence of each partition in a page.
+/// Returns the sequence of each partition's first event in an `EALL` reply.
 fn first_sequences(seat: &Seat, reply: &Value) -> Result<Positions, Violation> {
     let page = FoundPage::read(reply)
         .map_err(|error| Violation::new("era", "cursor-refused", error.to_string()))?;

@@ -7,7 +7,7 @@ use crate::lane::everything::fleet::{Halt, Launch, Standing};
 use crate::violation::{Checked, require};
 use crate::workload::stage::{now_ms, sleep_ms};
 
-/// Starts up to `count` spare machines, and waits until they serve.
+/// Joins up to `count` spare machines to the cluster, and waits until they serve clients.
 pub(super) async fn join(operator: &mut Operator<'_>, via: u8, count: u8, factor: u8) -> Checked {
     let fleet = operator.seat.fleet();
     if !operator.is_cluster() {
@@ -22,7 +22,7 @@ pub(super) async fn join(operator: &mut Operator<'_>, via: u8, count: u8, factor
     add(operator, via, spares.get(..spares.len().min(count.into())).unwrap_or_default()).await
 }
 
-/// Lets these spare machines join, and waits until they serve.
+/// Joins the machines in `spares` to the cluster, and waits until they serve clients.
 pub(super) async fn add(operator: &mut Operator<'_>, via: u8, spares: &[usize]) -> Checked {
     let fleet = operator.seat.fleet();
     operator.begin_changes().await?;

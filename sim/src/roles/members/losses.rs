@@ -11,14 +11,15 @@ use crate::workload::stage::{now_ms, sleep_ms};
 /// How long the operator waits for every bucket to have three voters.
 const REDUNDANT_WITHIN_MS: u64 = 4_000;
 
-/// Longer than the time for which a cluster's first node, restarted on an empty disk, waits to be contacted by its
-/// former peers.
+/// How long to leave a wiped node running before replacing it. This exceeds the time that a cluster's first node,
+/// restarted on an empty disk, waits for its former peers to contact it.
 const LISTENS_MS: u64 = 5_000;
 
 /// Kills a member's server if the cluster can survive losing that member's data. Returns the member's machine number
 /// and node number.
 ///
-/// An era has at most one such loss, and none if another fault could destroy a second replica.
+/// Only one member may lose data until a restore or recovery replaces the cluster, and none may if another fault could
+/// destroy a second replica.
 async fn stop_victim(
     operator: &mut Operator<'_>,
     node: u8,

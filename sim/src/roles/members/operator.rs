@@ -15,14 +15,14 @@ use crate::roles::reply;
 use crate::violation::{Checked, Violation};
 use crate::workload::stage::{now_ms, sleep_ms, within_ms};
 
-/// The pause between two attempts.
+/// The delay before the operator retries a request or polls again.
 pub(super) const RETRY_MS: u64 = 200;
 
-/// How long after the end of the faults every step must have succeeded.
+/// How long an operator step may keep retrying after fault injection ends before it is reported as stuck.
 const PATIENCE_MS: u64 = 60_000;
 
-/// How long the operator waits for the lock on stopping and starting servers. It then settles the cluster, because the
-/// role holding the lock may be waiting for that.
+/// The timeout for acquiring the lock on stopping and starting servers. On a timeout the operator completes its pending
+/// membership changes, because the role holding the lock may be waiting for them.
 const TURN_MS: u64 = 5_000;
 
 /// The state that the operator last requested for a node.
@@ -43,7 +43,7 @@ pub(super) struct Outcome {
     pub(super) is_in_doubt: bool,
 }
 
-/// The cluster operator's state in the current era.
+/// The state of the simulated cluster operator. It is reset when a restore or recovery replaces the cluster.
 pub(super) struct Operator<'a> {
     pub(super) seat: &'a Seat,
     era: usize,
@@ -55,7 +55,7 @@ pub(super) struct Operator<'a> {
     pub(super) wishes: BTreeMap<usize, Wish>,
     /// The machine that is switched off for good.
     pub(super) dead: Option<usize>,
-    /// Joins that were abandoned. Each may have left a member that never comes up.
+    /// The number of nodes destroyed while joining. Each may remain in the member list without ever coming up.
     pub(super) abandoned: usize,
     /// Whether an unanswered `ECLUSTER MOVES` command may still take effect.
     pub(super) may_pause: bool,
@@ -85,7 +85,7 @@ impl<'a> Operator<'a> {
         }
     }
 
-    /// Waits until no other role stops or starts servers.
+    /// Acquires the lock that lets only one role at a time stop or start servers.
     pub(super) async fn take_turn(&mut self) -> Result<MutexGuard<'a, ()>, Violation> {
         loop {
             let turn = within_ms(TURN_MS, self.seat.fleet().turn()).await;

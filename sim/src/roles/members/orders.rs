@@ -33,7 +33,8 @@ impl Verb {
     }
 }
 
-/// Whether no fault has touched the members or the operator's links since [`STEADY_MS`] before `since_ms`.
+/// Returns whether the members and the operator's connections have been free of faults from [`STEADY_MS`] before
+/// `since_ms` until now.
 fn is_steady(operator: &Operator<'_>, since_ms: u64) -> bool {
     let (fleet, seat) = (operator.seat.fleet(), operator.seat);
     let since = fleet.undisturbed_since_ms().map(|it| it.max(fleet.cut_until_ms(seat.number)));
@@ -109,8 +110,8 @@ fn record(
         }
     }
     wish.in_doubt = wish.in_doubt.or(is_in_doubt.then_some(verb));
-    // Use the accumulated state instead of this reply: of two commands to remove a node, the first may be rejected and
-    // the second acknowledged.
+    // Decide from `wish`, which reflects all replies so far, and not from this reply alone. Of two concurrent commands
+    // to remove a node, one may be rejected and the other acknowledged.
     let is_leaving = wish.verb == Verb::Remove || wish.in_doubt == Some(Verb::Remove);
     if operator.dead != Some(machine) {
         let standing = if is_leaving { Standing::Changing } else { Standing::Member };
@@ -131,8 +132,8 @@ async fn is_safe(operator: &Operator<'_>, machine: usize, verb: Verb, via: u8) -
     let mut kept = fleet.with_standing(Standing::Member);
     kept.extend(operator.dead);
     kept.retain(is_kept);
-    // Ask the cluster for the node states, because a newly joined node counts towards the minimum only once it is
-    // active.
+    // Ask the cluster for the node states, because a newly joined node counts towards the required number of nodes only
+    // once it is `active`.
     let nodes = view::nodes(&mut operator.seat.connect(fleet.member(via.into())).await?).await?;
     let active = nodes.values().filter(|row| row.state == "active").count();
     let is_known = active == kept.len() && nodes.values().all(|row| row.state != "joining");
@@ -199,7 +200,7 @@ pub(super) async fn set_paused(operator: &mut Operator<'_>, via: u8, word: &str)
         .map_or(Ok(()), |text| Err(Violation::new("members", "safe-order-refused", text)))
 }
 
-/// The voters and then the learners of each bucket.
+/// Returns the replica ids of each bucket as `[voters, learners]`.
 fn holders(operator: &Operator<'_>) -> Result<Vec<[Vec<u64>; 2]>, Violation> {
     let world = &operator.seat.stage.world;
     world.disks.refresh()?;

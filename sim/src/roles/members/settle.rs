@@ -18,7 +18,7 @@ const SETTLES_WITHIN_MS: u64 = 60_000;
 /// Once the faults have ended, an unanswered membership command takes effect or times out within this time.
 const DOUBT_MS: u64 = 11_000;
 
-/// The state of each node, by number.
+/// The expected `ECLUSTER NODES` state of each node, by node number.
 type States = BTreeMap<usize, &'static str>;
 
 /// Resends unanswered membership commands, and waits until the cluster matches the requested state.
@@ -82,7 +82,8 @@ async fn compare(operator: &Operator<'_>) -> Checked {
             Verb::Keep => drop(states.insert(*number, if is_dead { "gone" } else { "active" })),
             Verb::Drain => drop(states.insert(*number, "draining")),
             Verb::Remove => {
-                // A node that was down or cut off may never learn of its removal.
+                // Require a removed node to exit only if no faults were injected, because a node that was down or
+                // partitioned may never learn of its removal.
                 let is_told =
                     is_dead || !operator.seat.spec().nemesis.is_empty() || exits.contains(&Ok(()));
                 require(is_told, "members", "removed-node-runs", || {

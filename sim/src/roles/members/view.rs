@@ -16,12 +16,12 @@ pub(super) struct NodeRow {
     pub(super) state: String,
 }
 
-/// Whether a field is true.
+/// Returns whether the field `name` of a reply row is the boolean `true`.
 pub(super) fn is_set(row: &Value, name: &'static str) -> bool {
     *field(row, name) == Value::Boolean(true)
 }
 
-/// The node numbers in a field that lists replicas, sorted.
+/// Returns the sorted node numbers of the replicas listed in the field `name`.
 pub(super) fn replicas(row: &Value, name: &'static str) -> Vec<usize> {
     let items = items(field(row, name));
     let mut nodes: Vec<usize> = items.iter().filter_map(|it| number(it, "node_id")).collect();
@@ -29,7 +29,7 @@ pub(super) fn replicas(row: &Value, name: &'static str) -> Vec<usize> {
     nodes
 }
 
-/// The rows of a reply to `ECLUSTER <subcommand>`.
+/// Sends `ECLUSTER <subcommand>` and returns the items of its array reply.
 pub(super) async fn rows(link: &mut Link, subcommand: &str) -> Option<Vec<Value>> {
     match link.ask_line(&format!("ECLUSTER {subcommand}")).await? {
         Value::Array(rows) => Some(rows),

@@ -31,7 +31,7 @@ pub(super) fn same_json(code: &str, what: &str, found: &Json, expected: &Json) -
     ensure(found == expected, code, || format!("{what} is {found}; expected {expected}"))
 }
 
-/// A reply as JSON. An error becomes `{"error": "<CODE> <text>"}`.
+/// Converts a RESP reply to JSON. An error becomes `{"error": "<CODE> <text>"}`.
 pub(super) fn json_of(value: &Value) -> Json {
     match value {
         Value::Simple(text) => json!(text),
@@ -51,17 +51,18 @@ pub(super) fn json_of(value: &Value) -> Json {
     }
 }
 
-/// The code of an error reply.
+/// Returns the error code of a reply, or `None` if it is not an error.
 pub(super) fn error_code(reply: &Json) -> Option<&str> {
     reply.get("error")?.as_str()?.split(' ').next()
 }
 
-/// A field of an object, or null.
+/// Returns the field `name` of a JSON object, or null if it is missing.
 pub(super) fn field<'a>(object: &'a Json, name: &str) -> &'a Json {
     object.get(name).unwrap_or(&Json::Null)
 }
 
-/// A numeric field. A missing field gives `u64::MAX`, which no check expects.
+/// Returns the numeric field `name`. If it is missing, returns `u64::MAX`, so that comparison with the expected value
+/// fails.
 pub(super) fn number(object: &Json, name: &str) -> u64 {
     field(object, name).as_u64().unwrap_or(u64::MAX)
 }
@@ -71,7 +72,7 @@ pub(super) fn text(value: &Json) -> &str {
     value.as_str().unwrap_or_default()
 }
 
-/// The items of an array, or none for any other value.
+/// Returns the items of a JSON array, or an empty slice for any other value.
 pub(super) fn items(value: &Json) -> &[Json] {
     value.as_array().map_or(&[], Vec::as_slice)
 }

@@ -49,7 +49,7 @@ const FIXED: [(&str, &str); 13] = [
     ("cluster.cluster_enabled", "0"),
 ];
 
-/// Pairs of fields of which the first never exceeds the second.
+/// Pairs of `INFO` fields. In each pair, the first field's value must not exceed the second field's value.
 const ORDERED: [(&str, &str); 13] = [
     ("cache.memory_bytes", "cache.max_bytes"),
     ("cache.stream_cache_bytes", "cache.stream_cache_max_bytes"),
@@ -124,7 +124,7 @@ impl Figures {
         Ok(figures)
     }
 
-    /// Parses a scrape, which must declare exactly the documented metrics with their types.
+    /// Parses a `/metrics` response, and checks that it declares exactly the metric names and types in `metrics.md`.
     pub(super) fn of_metrics(text: &str, is_open_metrics: bool) -> Result<Self, Violation> {
         let (mut figures, mut types) = (Self::default(), Vec::new());
         for line in text.lines() {
@@ -247,7 +247,7 @@ fn code_of(name: &str) -> String {
     format!("figure/{}", name.split('{').next().unwrap_or_default())
 }
 
-/// A quotient with three decimals, as `INFO` shows it.
+/// Formats `part / whole` with three decimals, as `INFO` does.
 fn ratio(part: u64, whole: u64) -> String {
     let thousandths = part * 1_000 / whole.max(1);
     format!("{}.{:03}", thousandths / 1_000, thousandths % 1_000)

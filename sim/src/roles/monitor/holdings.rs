@@ -1,4 +1,4 @@
-//! Reads a machine's data directory with the independent reader, and checks `INFO` against the contents.
+//! Reads a machine's data directory with the simulator's own log parser, and checks `INFO` against the contents.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -14,7 +14,7 @@ use crate::violation::Checked;
 /// The size of a segment header.
 const HEADER_BYTES: u64 = 4_096;
 
-/// A segment that has frames.
+/// The contents and file sizes of one non-empty log segment.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Segment {
     pub(super) bucket: u16,
@@ -40,11 +40,11 @@ impl Segment {
 #[derive(Debug, Default)]
 pub(super) struct Holdings {
     readers: BTreeMap<u16, (PathBuf, LogReader)>,
-    /// The events without notes, in log order within each bucket.
+    /// The stored events, in log order within each bucket. Notes (internal log records) are excluded.
     pub(super) events: Vec<Seen>,
     /// The latest append time.
     pub(super) newest_ns: u64,
-    /// The segments by bucket and number, which is the order of a scrub.
+    /// The segments by bucket and segment number. The scrubber reads them in this order.
     pub(super) segments: BTreeMap<(u16, u64), Segment>,
     /// The sizes of the merged index files.
     pub(super) runs: Vec<u64>,
@@ -78,8 +78,9 @@ impl Holdings {
                 segment.frames.push((frame.offset, frame.len));
                 self.newest_ns = self.newest_ns.max(frame.append_time_ns);
                 let trailing = self.trailing_bytes.entry(bucket).or_default();
-                // A leader appends notes on group progress and trims without a client request, even just after losing
-                // its majority.
+                // A leader appends internal log records about consumer group progress and trims without a client
+                // request. It may do so just after losing its majority, so such frames at the end of the log may be
+                // uncommitted.
                 let is_own = frame.events.iter().all(|it| {
                     let is_upkeep =
                         it.stream == "removals" && (it.name == "elapsed" || it.name == "trimmed");
@@ -118,19 +119,19 @@ impl Holdings {
         }
     }
 
-    /// The number of streams.
+    /// Returns the number of distinct streams on the disk.
     pub(super) fn streams(&self) -> u64 {
         let streams: BTreeSet<_> =
             self.events.iter().map(|it| (it.partition, &it.stream)).collect();
         streams.len() as u64
     }
 
-    /// The events of a stream, by version.
+    /// Returns the events of the stream `name`, in version order.
     pub(super) fn stream(&self, name: &str) -> Vec<&Seen> {
         self.events.iter().filter(|event| event.stream == name.as_bytes()).collect()
     }
 
-    /// The size of the logs. A bucket without frames has one segment, which consists of its header.
+    /// Returns the total size of the logs in bytes. An empty bucket contributes the size of one segment header.
     pub(super) fn log_bytes(&self) -> u64 {
         self.segments.values().map(Segment::used_bytes).sum::<u64>() + self.empty() * HEADER_BYTES
     }

@@ -34,7 +34,7 @@ const RESTLESS: [&str; 3] =
 struct Inspection<'a> {
     seat: &'a Seat,
     draw: Prng,
-    /// The machine of each node.
+    /// Maps each node number to the index of its machine.
     machines: BTreeMap<u64, usize>,
     stopped: Vec<usize>,
 }
@@ -217,14 +217,14 @@ impl Inspection<'_> {
             shown.map(Iterator::collect),
             Some(flags),
         )?;
-        // Allow one second of difference: `INFO` was read after the scrape, and the order clock's lead over the wall
-        // clock may have shrunk in between.
+        // Allow a difference of one second. `INFO` was read after the scrape, and in between the wall clock may have
+        // gained on the order clock (the source of append times).
         let ahead_s = info.number("server.order_clock_ahead_ms")? / 1_000;
         metrics.expect_between("sierradb_order_clock_ahead_seconds", ahead_s, ahead_s + 1)?;
         if let Some(Member { holdings, .. }) = layout.members.get(&node) {
             holdings.check(&info, true)?;
             holdings.check_index(&info)?;
-            // A node without a majority still counts its own streams.
+            // `DBSIZE` must return the number of local streams even if the node cannot reach a majority.
             expect(link, "reply/dbsize", "DBSIZE", json!(holdings.streams())).await?;
         }
         Ok((info, metrics))
@@ -297,7 +297,7 @@ impl Inspection<'_> {
             let is_noted = exit.out.contains(&format!("\nnode {node} is down"));
             exit.ensure(exit.out.contains(&row) && is_noted != member.is_up, &row)?;
         }
-        // `can-stop` takes two seconds for each bucket without a leader.
+        // Skip `cluster can-stop` if many buckets have no leader, because it waits two seconds for each such bucket.
         if !is_cluster || lost.len() > 2 {
             return Ok(());
         }

@@ -1,7 +1,7 @@
-//! Predicts the reports of an idle cluster about its nodes and buckets, and the verdicts of the tools.
+//! Predicts an idle cluster's reports about its nodes and buckets, and the results of the command-line tools.
 //!
-//! The voters and leaders are taken from one node, and are then checked against the disks and the running nodes. All
-//! other figures follow from them.
+//! The voters and leaders are read from one node, and are then checked against the disks and the running nodes. All
+//! other expected values are derived from the voters and leaders.
 
 use std::collections::BTreeMap;
 
@@ -70,7 +70,7 @@ impl Layout {
         2 * up.count() > bucket.voters.len()
     }
 
-    /// The buckets without a majority.
+    /// Returns the buckets that do not have a majority of their voters up.
     pub(super) fn lost(&self) -> Vec<&Bucket> {
         self.buckets.iter().filter(|it| !self.has_majority(it, None)).collect()
     }
@@ -103,7 +103,8 @@ impl Layout {
         self.buckets.iter().filter(|it| it.voters.contains(&node)).count() as u64
     }
 
-    /// Checks that exactly the buckets with a majority have a leader, which is a voter that is up.
+    /// Checks that a bucket has a leader if and only if a majority of its voters is up, and that the leader is one of
+    /// those voters.
     pub(super) fn check_leaders(&self) -> Checked {
         self.buckets.iter().try_for_each(|bucket| {
             let is_right = match bucket.leader {
@@ -195,7 +196,7 @@ impl Layout {
         })
     }
 
-    /// The cause that `INFO`, `/readyz` and `ping` give for the first bucket that refuses appends.
+    /// Returns the reason that `INFO`, `/readyz` and `ping` must report for the first bucket that refuses appends.
     pub(super) fn cause(&self) -> Option<String> {
         self.lost()
             .first()

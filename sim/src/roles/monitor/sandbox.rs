@@ -36,8 +36,8 @@ const PORT: u16 = 9090;
 /// The id of the control connection: the first connection to each server process. It uses RESP3 and stays open.
 const CONTROL: u64 = 1;
 
-/// The uptime at which the server is restarted, so that its periodic scrub does not begin unexpectedly after ten
-/// minutes.
+/// The uptime after which the sandbox restarts its server. This prevents the periodic scrub, which starts after ten
+/// minutes of uptime, from disturbing other checks.
 const UPTIME_BEFORE_SCRUB_US: u64 = 300 * SECOND;
 
 /// An action on the sandbox server. Each is described at the method of the same name.
@@ -67,7 +67,7 @@ pub enum Action {
     Conflict,
 }
 
-/// The actions, each with its weight.
+/// The sandbox actions, each with its relative probability of being chosen.
 #[rustfmt::skip]
 pub(super) const ACTIONS: [(Action, usize); 21] = {
     use Action::*;
@@ -110,7 +110,8 @@ struct Process {
     /// The monotonic and wall-clock times at which the server last sampled its state for the journal. It samples once a
     /// second.
     sampled_us: (u64, u64),
-    /// The number of stored appends. Each one needs its own fsync, because they never overlap.
+    /// The number of stored appends. This is also the expected number of fsyncs, because the sandbox sends appends one
+    /// at a time.
     appends: u64,
     /// The number of buckets that refuse appends.
     refusing: usize,
@@ -127,7 +128,7 @@ async fn settle() {
 }
 
 impl Sandbox {
-    /// Carries out one step.
+    /// Performs one action on the sandbox server, and then sometimes verifies its statistics.
     pub(super) async fn step(&mut self, action: Action, draw: &mut Prng) -> Checked {
         if self.setup.has_periodic_scrub() && self.uptime_us() > UPTIME_BEFORE_SCRUB_US {
             self.restart(draw).await?;

@@ -83,7 +83,7 @@ pub(super) async fn run(io: &Io, line: &str, http_address: Option<&str>) -> Exit
     Exit { line: line.to_owned(), code: code.expect("a vector accepts all output"), out, err }
 }
 
-/// The exit code and the message that `ping` must give. The response of `/readyz` follows from them.
+/// The expected exit code and message of `ping`. They also determine the expected `/readyz` response.
 pub(super) struct Readiness {
     pub(super) code: u8,
     pub(super) message: String,

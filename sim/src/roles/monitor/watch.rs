@@ -20,7 +20,7 @@ use crate::workload::stage::{sleep_ms, within_ms};
 /// How long an HTTP request or a tool may take.
 const PATIENCE_MS: u64 = 8_000;
 
-/// Counters that nothing resets while a server runs.
+/// `INFO` counters that must never decrease during the life of a server process.
 const RISING: [&str; 7] = [
     "server.uptime_in_seconds",
     "stats.total_connections_received",
@@ -53,7 +53,7 @@ pub(super) async fn get(seat: &Seat, machine: usize, path: &str, headers: &str) 
     within_ms(if seat.stage.is_quiet() { PATIENCE_MS } else { PATIENCE_MS / 8 }, exchange).await?
 }
 
-/// Runs a tool against a machine, with the login of the trusted clients.
+/// Runs a command-line tool against a machine, logged in as the user with full permissions.
 pub(super) async fn tool(seat: &Seat, machine: usize, line: &str) -> Option<Exit> {
     let mut line = format!("{line} --server {}", seat.fleet().machine(machine).address());
     line.extend(
@@ -89,7 +89,8 @@ impl Watch {
         info.check_info()?;
         let is_single = seat.is_single(machine) && !fleet.has_changed();
         world.advance()?;
-        // The ledger learns a generated event id only from the reply, but the disks have the event before that.
+        // Use the larger of the two counts as the upper bound. An event with a server-generated id is on disk before
+        // the reply adds its id to the ledger.
         let stored: u64 = world.ghost.borrow().progress().sequences().values().sum();
         let submitted = stored.max(world.ledger.borrow().ids().len() as u64);
         let most = if seat.stage.era() == 0 { submitted } else { u64::MAX };
@@ -141,7 +142,7 @@ async fn scrape(seat: &Seat, machine: usize, draw: &mut Prng) -> Checked {
     })
 }
 
-/// Checks that `ping` fails for a server that is down, and that `cluster status` succeeds in a calm cluster.
+/// Checks that `ping` fails for a server that is down, and that `cluster status` succeeds in a healthy cluster.
 async fn probe(seat: &Seat, machine: usize) -> Checked {
     let (fleet, server) = (seat.fleet(), seat.fleet().machine(machine));
     let (was_down, boots) = (!server.host.is_up(), server.host.boots());
@@ -161,7 +162,7 @@ async fn probe(seat: &Seat, machine: usize) -> Checked {
             && fleet.calm_since_ms() == since_ms
             && server.standing.get() == Standing::Member
     };
-    // A bucket has no leader for a short time while its leadership is transferred.
+    // Retry `cluster status`, because a bucket is briefly without a leader during a leadership transfer.
     let mut last = None;
     for _ in 0..8 {
         last = if is_calm() { tool(seat, machine, "cluster status").await } else { None };

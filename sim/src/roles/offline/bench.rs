@@ -18,8 +18,9 @@ use crate::violation::{Checked, Violation};
 /// The path of the directory that the tools work on.
 pub(super) const DIR: &str = "/copy";
 
-/// Alternative sets of tunables to set to their minimum. The tunables are the number of index files per merge and of
-/// event ids per pass of `verify`.
+/// Sets of internal tuning parameters. One set is chosen at random, and its parameters are lowered to their minimum.
+/// `index.run_inputs` is the number of index files per merge, and `verify.entries_per_pass` is the number of event ids
+/// per pass of `verify`.
 const KNOBS: [&[&str]; 4] = [
     &[],
     &["index.run_inputs"],
@@ -36,12 +37,12 @@ pub(super) struct Bench {
     pub(super) host: SimHost,
     pub(super) io: Io,
     pub(super) draw: Prng,
-    /// The changes that were made to the current copy. A violation lists them.
+    /// Descriptions of the changes made to the directory under test, for inclusion in violation messages.
     pub(super) actions: Vec<String>,
     counts: BTreeMap<&'static str, u64>,
 }
 
-/// The result and the statistics of a run on the operator's machine.
+/// The result, counters and trace hash of the work that `run` executed on the operator's machine.
 pub(super) struct Finished<T> {
     pub(super) result: Result<T, Violation>,
     pub(super) counts: BTreeMap<&'static str, u64>,
@@ -109,7 +110,7 @@ impl Bench {
         self.io = self.host.boot();
     }
 
-    /// Draws an error for one of the next operations that change the disk.
+    /// Returns a random fault that fails an upcoming write, sync or rename. The caller injects it.
     pub(super) fn disk_error(&mut self) -> Fault {
         let ops = [DiskOp::Write, DiskOp::Sync, DiskOp::Rename, DiskOp::SyncDir];
         let op = self.draw.pick(&ops).copied().unwrap_or(DiskOp::Write);

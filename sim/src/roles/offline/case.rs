@@ -4,7 +4,7 @@
 use super::directory::{Directory, PAGE, narrow, number, segment_file, span, used_len, wide};
 use super::formats::{Checkpoint, FRAME_HEADER, Frame, Log, StateSlot, recorded_end};
 
-/// A repair corrects one flipped bit in a body up to this length.
+/// The maximum length of a frame body in which a repair can correct a single flipped bit.
 const MAX_CORRECTED_BYTES: u64 = 4_096;
 
 /// The CRC-32C polynomial, with its bits reversed.
@@ -67,13 +67,14 @@ impl<'a> Case<'a> {
         self.copy.files.get(name) != self.original.files.get(name)
     }
 
-    /// Returns a range of a segment in the copy and in the original.
+    /// Returns the same byte range of a segment from the corrupted copy and from the original, in that order.
     fn both(&self, segment: u64, offset: u64, len: u64) -> (&'a [u8], &'a [u8]) {
         let name = self.name(segment, "seg");
         (span(self.copy.bytes(&name), offset, len), span(self.original.bytes(&name), offset, len))
     }
 
-    /// Returns how many bits of a range differ, or `u32::MAX` if the file ends before the range does.
+    /// Returns the number of bits in a byte range that differ between the corrupted copy and the original, or
+    /// `u32::MAX` if the copy is too short to contain the range.
     fn flipped_bits(&self, segment: u64, offset: u64, len: u64) -> u32 {
         match self.both(segment, offset, len) {
             (found, _) if wide(found.len()) < len => u32::MAX,
@@ -113,7 +114,7 @@ impl<'a> Case<'a> {
         }
     }
 
-    /// Returns the last stretch of intact frames among `frames`.
+    /// Returns the last group of consecutive intact frames in `frames`.
     pub(super) fn last_run<'f>(&self, frames: &'f [Frame]) -> Option<&'f [Frame]> {
         frames.rsplit(|frame| !self.is_intact(frame)).find(|run| !run.is_empty())
     }
@@ -134,7 +135,8 @@ impl<'a> Case<'a> {
         Checkpoint::read(self.copy, self.log.bucket, segment)
     }
 
-    /// Returns how many frames of a segment startup does not read.
+    /// Returns the number of leading frames of a segment that startup skips because an index file or checkpoint covers
+    /// them.
     fn skipped_frames(&self, segment: u64) -> usize {
         let frames = self.log.segment(segment);
         if self.is_sealed(segment) {
@@ -220,8 +222,8 @@ impl<'a> Case<'a> {
             let next = self.log.frames.get(nth + 1).filter(|next| next.segment == frame.segment);
             let is_identified = match self.header_flips(frame) {
                 _ if self.is_intact(frame) => true,
-                // The first frame of a segment is unpredictable here: the unidentified previous frame matters only if
-                // the repair starts in an earlier segment.
+                // Make no prediction for a segment's first frame if the previous frame is unidentified. The outcome
+                // depends on whether the repair starts in this segment or an earlier one.
                 0 | 1 if frame.offset == PAGE && !follows => return None,
                 0 => follows || next.is_some_and(|next| self.header_flips(next) == 0),
                 1 => follows,
@@ -271,14 +273,14 @@ impl<'a> Case<'a> {
         self.stop().is_none_or(|stop| self.log.frames.last().is_some_and(|it| is_known(it, stop)))
     }
 
-    /// Whether a checkpoint covers all of the last segment, and that segment has its header.
+    /// Returns whether the last segment has an intact header and a checkpoint that covers all of its frames.
     pub(super) fn is_covered(&self) -> bool {
         self.log.frames.last().is_some_and(|last| {
             self.has_header(last.segment) && self.checkpoint(last.segment).covered == last.end()
         })
     }
 
-    /// Returns a field of a segment header in the original.
+    /// Reads the `len`-byte number at offset `at` of a segment header in the uncorrupted directory.
     pub(super) fn header_field(&self, segment: u64, at: u64, len: u64) -> u64 {
         number(self.original.bytes(&self.name(segment, "seg")), at, len)
     }

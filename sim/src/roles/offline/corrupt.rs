@@ -1,4 +1,4 @@
-//! Corrupts a copy at random places: the log of one bucket, and any of the other files.
+//! Corrupts a copy of a data directory at random places: in one bucket's log, and in index and metadata files.
 
 use std::ops::Range;
 
@@ -83,7 +83,7 @@ fn corrupt_log(draw: &mut Prng, copy: &mut Directory, log: &Log) -> Option<Strin
     corrupt_at(draw, copy, &name, at)
 }
 
-/// Picks any frame. The first and the last frame of a segment, and the end of the log, come up more often.
+/// Picks a random frame, favouring the first and last frames of segments and frames near the end of the log.
 fn pick_frame<'a>(draw: &mut Prng, log: &'a Log) -> Option<&'a Frame> {
     let any = draw.pick(&log.frames)?;
     match draw.below(10) {
@@ -95,7 +95,7 @@ fn pick_frame<'a>(draw: &mut Prng, log: &'a Log) -> Option<&'a Frame> {
     }
 }
 
-/// Corrupts an index file, a merged index, a checkpoint, a state file or an advisory file, mostly in `bucket`.
+/// Corrupts a random index file, checkpoint, state file or the `ends` file, preferring the files of `bucket`.
 fn corrupt_other_file(draw: &mut Prng, copy: &mut Directory, bucket: u16) -> Option<String> {
     let suffix = *draw.pick(&[".idx", ".idx", ".idx", ".ckp", ".ckp", "state", "state", "ends"])?;
     let prefix = match suffix == "ends" || draw.chance(1, 4) {
@@ -160,7 +160,7 @@ pub(super) fn corrupt_at(
     Some(format!("{name}: {what} at {at}"))
 }
 
-/// Overwrites many sectors at once, as a misdirected copy does.
+/// Overwrites `range` of a file with random bytes, to simulate a large misdirected write.
 fn overwrite(
     draw: &mut Prng,
     copy: &mut Directory,

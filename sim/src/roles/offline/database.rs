@@ -26,7 +26,7 @@ pub(super) const SECRET: &str = "top secret!";
 /// Time for the store to seal its segments and merge their index files.
 const SETTLE: Duration = Duration::from_millis(300);
 
-/// An idle store writes its checkpoints and the file `ends` within this time.
+/// The time within which an idle store writes its checkpoints and its `ends` file (the recorded end of each log).
 const IDLE: Duration = Duration::from_secs(6);
 
 /// The maximum number of streams per bucket that are looked up individually.
@@ -169,7 +169,8 @@ pub(super) async fn read_back(
     Ok(database.identity())
 }
 
-/// Reads a whole partition. A batch may end early at a corrupt index page, which the next read rebuilds.
+/// Reads a whole partition in batches. A batch may end early at a corrupt index page; the next read then rebuilds the
+/// index.
 async fn read_partition(database: &Database, partition: u16) -> Result<Vec<Seen>, Violation> {
     let mut events: Vec<Seen> = Vec::new();
     loop {
@@ -188,7 +189,7 @@ async fn read_partition(database: &Database, partition: u16) -> Result<Vec<Seen>
     }
 }
 
-/// Looks up the last events of some streams, by version and by id.
+/// Checks that the database finds the current version and, by id, the last event of a sample of streams.
 async fn read_streams(database: &Database, log: &Log) -> Checked {
     let heads: BTreeMap<_, _> =
         log.visible_events().map(|it| ((it.partition, &it.stream), it)).collect();
@@ -204,7 +205,8 @@ async fn read_streams(database: &Database, log: &Log) -> Checked {
     Ok(())
 }
 
-/// Requires that the last note of a log can be read neither by its id nor in its partition.
+/// Checks that the log's last note (internal log record) cannot be read, either by event id or by scanning its
+/// partition.
 async fn require_hidden(database: &Database, log: &Log) -> Checked {
     let Some(note) = log.notes().last() else { return Ok(()) };
     let by_id = database.read_event(Uuid::from_u128(note.id)).await;
@@ -215,7 +217,8 @@ async fn require_hidden(database: &Database, log: &Log) -> Checked {
     })
 }
 
-/// Converts a store event to the independent reader's representation, which has no transaction id.
+/// Converts an `EventRecord` to `Seen`. Clears the transaction id, because the simulator's own log parser does not
+/// provide one to compare with.
 pub(super) fn seen(event: EventRecord) -> Seen {
     Seen { transaction_id: None, ..convert::seen(&event) }
 }

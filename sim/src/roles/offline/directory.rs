@@ -11,7 +11,7 @@ pub(super) use crate::roles::narrow;
 
 pub(super) const PAGE: u64 = 4_096;
 
-/// The simulated disk puts this byte into a page that it makes unreadable.
+/// The byte with which the simulated disk fills an unreadable page.
 pub(super) const UNREADABLE_BYTE: u8 = 0x5a;
 
 /// The number of preallocated zero bytes that are kept after a segment's contents when a directory is copied.
@@ -120,7 +120,7 @@ impl Directory {
         names.into_iter().map(String::as_str).filter(differs).collect()
     }
 
-    /// Returns the files of a bucket for the independent reader.
+    /// Returns a bucket's files as an `Image`, the input of the simulator's own log parser.
     pub(super) fn image(&self, bucket: u16) -> impl Image {
         BucketImage { directory: self, bucket }
     }

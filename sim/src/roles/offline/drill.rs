@@ -13,10 +13,11 @@ use super::{
 };
 use crate::violation::{Checked, Violation};
 
-/// The segment size of a new database. A few appends fill such a segment.
+/// The segment size of a newly created test database, small enough that a few appends fill a segment.
 const SMALL_SEGMENT_BYTES: u64 = 64 << 10;
 
-/// If the copied directory is larger than this, the corruption rounds use a new database instead.
+/// The maximum size of a copied directory that is used for the corruption tests. If it is larger, the tests create a
+/// new database.
 const MAX_BYTES: usize = 400 << 10;
 
 /// Tests the tools on copies of the servers' directories. `older` has earlier copies of the same directories.
@@ -48,8 +49,8 @@ pub(super) async fn run(
     if rounds == 0 {
         return Ok(());
     }
-    // Do not reuse a directory that may have had bit rot: an index file built during the rot would differ from a
-    // rebuilt one.
+    // Do not reuse a directory that may have had bit rot, because an index file built from corrupt frames would differ
+    // from an index file rebuilt later.
     let is_wanted = bench.draw.chance(2, 3) && nodes.iter().all(|node| !node.may_be_corrupt);
     let single = single.filter(|it| is_wanted && it.size() <= MAX_BYTES);
     let buckets = bench.draw.pick(&[1, 2, 3]).copied().unwrap_or(1);

@@ -34,17 +34,17 @@ enum Share {
     LastPage,
 }
 
-/// The content that an export replaces.
+/// The content that an export is expected to redact.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Redaction {
     Nothing,
-    /// Shared users and erased events.
+    /// Only shared ACL user records and erased events are redacted.
     Users,
     All,
 }
 
-/// Exports `source`, which must be on the bench's disk, with random options. May replace the disk's contents with the
-/// export.
+/// Exports `source` with random options, and checks the result. `source` must already be loaded on `bench`'s disk,
+/// which this function may overwrite with the export.
 pub(super) async fn check(bench: &mut Bench, source: &Directory) -> Checked {
     let depths = [ExportDepth::Meta, ExportDepth::Tail, ExportDepth::Full, ExportDepth::Full];
     let depth = bench.draw.pick(&depths).copied().unwrap_or(ExportDepth::Full);
@@ -102,7 +102,7 @@ pub(super) async fn check(bench: &mut Bench, source: &Directory) -> Checked {
     }
 }
 
-/// Returns the parts with their bytes, and the names of the files that could not be read.
+/// Runs an export. Returns each exported file part with its bytes, and the names of the files that could not be read.
 async fn run(
     bench: &Bench,
     options: ExportOptions,
@@ -207,15 +207,16 @@ async fn check_redacted(
         let users = stored::stream(plain.notes());
         let targets = erased::targets_of(plain.notes());
         for (plain, redacted) in plain.events().zip(redacted.events()) {
-            // A frame without salt cannot redact content that is shorter than the four bytes which preserve its
-            // checksum.
+            // Content shorter than four bytes may remain. In an unsalted frame it cannot be redacted, because redaction
+            // needs four bytes to preserve the frame's checksum.
             let is_erased = targets.contains(&plain.position())
                 && (redacted.is_erased || content_bytes(plain) >= 4);
             match filler {
                 _ if is_erased || plain.is_erased => {
                     same("export/event", redacted, &plain.clone().erased())?
                 }
-                // Removal notes decide which events are visible, so only their user and reason are replaced.
+                // The log records of erasures and trims determine which events are visible, so the export redacts only
+                // their metadata (user and reason).
                 Some(_) if notes::is_of_removals(plain) => same(
                     "export/event",
                     redacted,
@@ -272,8 +273,8 @@ fn comparable_parts(
         match finding.problem {
             // Ignore unfinished redactions, because the export completes them.
             Problem::UnfinishedRedaction => {}
-            // For an overlong segment the digests differ: the export hashes the whole file, while `verify` hashes only
-            // its frames.
+            // Ignore index mismatches for a segment file with extra trailing bytes. The export's digest covers the
+            // whole file, while the digest of `verify` covers only the frames.
             Problem::IndexContent { .. } if report.findings.iter().any(is_too_long) => {}
             // The export overwrites all events of a malformed transaction, so only the finding's position is
             // comparable.

@@ -9,7 +9,7 @@ use super::case::{Case, Later};
 use super::directory::{bucket_file, used_len, wide};
 use super::formats::{Frame, Sizes, is_valid_slot, recorded_end, slots};
 
-/// The two newest rolled segments need no index file.
+/// The number of most recently closed segments that may lack an index file without `verify` reporting it.
 const MAX_ROLLED_SEGMENTS: usize = 2;
 
 /// A `verify` finding in comparable form: the segment, the offset, and a description of the problem without its cause
@@ -66,7 +66,7 @@ pub(super) struct Prediction<'a> {
     reached: (u64, u64),
 }
 
-/// How the frames of a segment end.
+/// The state in which `verify` finds the end of a segment.
 #[derive(PartialEq, Eq)]
 enum Ending {
     Intact,
@@ -74,7 +74,7 @@ enum Ending {
     Resumed,
     /// The segment's last frames are lost, or the next segment is lost.
     Broken,
-    /// Nothing after this segment is read.
+    /// `verify` stops at this segment and reads no later segments.
     Last,
 }
 
@@ -106,7 +106,8 @@ impl<'a> Prediction<'a> {
             prediction.recorded_end();
         }
         prediction.merged_indexes();
-        // `verify` reports gaps in the hidden note partitions, but omits those partitions from its counts.
+        // `verify` reports gaps in the hidden partitions that store internal log records, but omits those partitions
+        // from its counts.
         let visible = Sizes::of(case.original).partitions;
         prediction.partitions.retain(|partition, _| *partition < visible);
         if case.affected().next().is_some() {

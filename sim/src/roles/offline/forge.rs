@@ -11,7 +11,7 @@ use super::formats::{FRAME_HEADER, Frame, Log, Sizes, flip, forge_frame, forge_h
 use super::verify;
 use crate::violation::Checked;
 
-/// The offset in a frame of the first event of its transaction.
+/// The byte offset of the first event within a transaction frame.
 const EVENT: u64 = FRAME_HEADER + 24;
 
 /// The length of the fixed fields of an event.
@@ -32,7 +32,8 @@ const HEADER_FIELDS: [(&str, u64, u64); 7] = [
 /// An expected finding: segment, offset and problem. The cause text of a malformed transaction is omitted.
 type Expected = (Option<u64>, Option<u64>, Problem);
 
-/// Forges a frame, a segment header or an index page of `copy`, loads it, and verifies it.
+/// Writes wrong data with a valid checksum into a frame, segment header or index page of `copy`, and checks that
+/// `verify` reports it.
 pub(super) async fn check(bench: &mut Bench, copy: &mut Directory, log: &Log) -> Checked {
     let expected = match bench.draw.below(6) {
         0 | 1 => header(bench, copy, log),
@@ -69,8 +70,8 @@ fn malformed(index: u64) -> Problem {
 
 fn header(bench: &mut Bench, copy: &mut Directory, log: &Log) -> Option<Expected> {
     let (field, at, len) = *bench.draw.pick(&HEADER_FIELDS)?;
-    // Forge these linking fields only in the first segment. In a later segment, `verify` would report missing frames
-    // instead of a wrong field.
+    // Forge `first index` and `checksum chain` only in the first segment. In a later segment they link to the previous
+    // segment, so `verify` would report missing frames instead of a wrong field.
     let is_link = matches!(field, "first index" | "checksum chain");
     let segment = if is_link { 1 } else { bench.draw.between(1, log.last_segment()) };
     let name = segment_file(log.bucket, segment, "seg");
@@ -94,7 +95,8 @@ fn index_page(bench: &mut Bench, copy: &mut Directory, log: &Log) -> Option<Expe
     (segment < log.last_segment()).then_some((Some(segment), None, Problem::IndexContent { page }))
 }
 
-/// Forges the log's last frame, which is the only one whose checksum no later frame includes.
+/// Forges a field of the log's last frame. Only that frame can change without breaking the checksum chain of later
+/// frames.
 fn last_frame(bench: &mut Bench, copy: &mut Directory, log: &Log) -> Option<Expected> {
     let (frame, earlier) = log.frames.split_last().filter(|(frame, _)| frame.mask == 0)?;
     let (at, bytes, problem) = draw_change(bench, copy, log.bucket, frame, earlier)?;
@@ -105,7 +107,8 @@ fn last_frame(bench: &mut Bench, copy: &mut Directory, log: &Log) -> Option<Expe
     })
 }
 
-/// Returns an offset in the frame, new bytes for it, and the problem that they cause.
+/// Picks a random forgery for `frame`. Returns the offset within the frame, the bytes to write there, and the problem
+/// that `verify` must report.
 fn draw_change(
     bench: &mut Bench,
     copy: &Directory,

@@ -24,7 +24,7 @@ pub(super) struct Frame {
     pub(super) mask: u64,
     pub(super) commit_hint: u64,
     pub(super) header_crc: u64,
-    /// The frame's events, which may be internal notes.
+    /// The frame's events. If `is_note` is set, they are internal log records that clients cannot see.
     pub(super) events: Vec<Seen>,
     pub(super) is_note: bool,
 }
@@ -103,7 +103,7 @@ impl Log {
         self.frames.last().map_or(1, |frame| frame.index)
     }
 
-    /// Returns all events in the log, including internal notes.
+    /// Returns all events in the log, including notes (internal log records).
     pub(super) fn events(&self) -> impl Iterator<Item = &Seen> {
         self.frames.iter().flat_map(|frame| &frame.events)
     }
@@ -147,7 +147,7 @@ pub(super) fn recorded_end(directory: &Directory, bucket: u16) -> Option<(u64, u
     Some((numbers.next()?.parse().ok()?, numbers.next()?.parse().ok()?))
 }
 
-/// The newer valid slot of a state file.
+/// The contents of a bucket's state file. The file has two slots, and this is the newest slot with a valid checksum.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct StateSlot {
     /// Whether the replica has lost its record of Raft votes or is being repaired.
@@ -209,9 +209,10 @@ fn ends_in_checksum(bytes: &[u8], len: u64) -> bool {
 pub(super) struct Checkpoint {
     /// The highest log index in a sync marker, or 0.
     pub(super) synced_index: u64,
-    /// The offset up to which the deltas cover the segment, or 0.
+    /// The segment offset up to which the checkpoint's index deltas cover the frames, or 0 if it has no deltas.
     pub(super) covered: u64,
-    /// The end offset and the header checksum of the frame that each marker and delta names.
+    /// For each sync marker and index delta in the checkpoint, the end offset and header checksum of the frame that it
+    /// refers to.
     pub(super) links: Vec<(u64, u64)>,
 }
 
@@ -260,7 +261,7 @@ pub(super) fn forge_frame(
     });
 }
 
-/// Flips the lowest bit at `at` in a segment header, and gives it a correct checksum again.
+/// Flips the lowest bit of the byte at offset `at` in a segment header, and recomputes the header's checksum.
 pub(super) fn forge_header(directory: &mut Directory, bucket: u16, segment: u64, at: u64) {
     directory.edit(&segment_file(bucket, segment, "seg"), |file| {
         flip(file, at, 0);
@@ -274,7 +275,8 @@ pub(super) fn flip(bytes: &mut [u8], at: u64, bit: u64) {
     put(bytes, at, span(&flipped, 0, 1));
 }
 
-/// Whether the manifest allows erased or trimmed events.
+/// Returns whether the manifest requires the `redaction` or `trim` feature, so that the directory may contain erased or
+/// trimmed events.
 pub(super) fn has_removals(directory: &Directory) -> bool {
     manifest_value::<String>(directory, "requires")
         .is_some_and(|it| it.contains("redaction") || it.contains("trim"))

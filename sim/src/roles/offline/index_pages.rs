@@ -55,7 +55,8 @@ async fn load_streams(bench: &mut Bench, sizes: Sizes, logs: &[Log]) -> Checked 
     for ((partition, stream), stored) in streams {
         let Ok(stream) = StreamId::from_bytes(stream.clone()) else { continue };
         let mut found = Vec::new();
-        // A batch may end early at the corrupt page, which the next read rebuilds.
+        // Read in a loop, because a batch may end early at the corrupt index page. The next read then rebuilds the
+        // index.
         loop {
             let rest = ReadRange::from(wide(found.len()), usize::MAX);
             let batch = database.read_stream(PartitionId::new(partition), &stream, rest).await;

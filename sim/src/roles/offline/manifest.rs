@@ -15,7 +15,7 @@ use super::formats::{Log, Sizes, StateSlot, flip, forge_header, manifest_value};
 use crate::roles::files::decode;
 use crate::violation::Checked;
 
-/// A rebuild takes about this many disk operations after it has read the directory.
+/// The approximate number of disk operations needed to write a rebuilt manifest, not counting the reads before it.
 const WRITE_OPERATIONS: u64 = 8;
 
 pub(super) async fn drill(bench: &mut Bench, original: &Directory, logs: &[Log]) -> Checked {

@@ -14,7 +14,8 @@ use super::node::{Node, Record, Replica};
 use super::recover::{load, path, run};
 use crate::violation::Checked;
 
-/// Runs `recover` with one random mistake. `node` must be intact, and `earlier` has older copies of any directories.
+/// Runs `recover` with one randomly chosen operator mistake, and checks the error or warning. `node` must be intact.
+/// `earlier` holds older copies of the cluster's data directories.
 pub(super) async fn drill(bench: &mut Bench, node: &Node, earlier: &[Directory]) -> Checked {
     let own = &node.directory;
     let Some(record) = Record::read(own) else { return Ok(()) };
@@ -72,7 +73,7 @@ pub(super) async fn drill(bench: &mut Bench, node: &Node, earlier: &[Directory])
     }
 }
 
-/// Returns a copy whose file `cluster` is changed and has a correct checksum.
+/// Returns a copy of `directory` with `change` applied to its `cluster` file, and that file's checksum recomputed.
 fn with_record(directory: &Directory, change: impl FnOnce(&str) -> String) -> Directory {
     let text = String::from_utf8_lossy(directory.bytes("cluster"));
     let text = change(text.trim_end().rsplit_once('\n').unwrap_or_default().0);

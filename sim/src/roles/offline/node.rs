@@ -22,7 +22,7 @@ pub(super) struct Node {
     pub(super) may_be_corrupt: bool,
 }
 
-/// The log of a bucket in a directory.
+/// One bucket's log and replication state, as read from a data directory.
 pub(super) struct Replica {
     pub(super) log: Log,
     pub(super) state: Option<StateSlot>,

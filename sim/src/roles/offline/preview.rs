@@ -1,4 +1,5 @@
-//! Checks the previews of `repair`, and how startup handles the same corruption.
+//! Checks the reports that `repair` gives before it changes a corrupt directory, and checks how startup handles that
+//! directory.
 
 use std::collections::BTreeMap;
 
@@ -82,7 +83,7 @@ pub(super) fn lacks_index(case: Case<'_>, error: &RepairError) -> bool {
     }
 }
 
-/// Returns the stretches of corrupt frames in each segment, up to the frame `last_index`.
+/// Returns each group of consecutive corrupt frames up to log index `last_index`. A group never spans two segments.
 fn holes_before<'a>(case: Case<'a>, last_index: u64) -> Vec<&'a [Frame]> {
     let frames = &case.log.frames;
     let (read, _) = frames.split_at(frames.partition_point(|frame| frame.index <= last_index));

@@ -133,7 +133,7 @@ pub(super) async fn drill(
     Ok(Some(directory))
 }
 
-/// Corrupts one committed frame in the first directory, in another one, or in all.
+/// Corrupts one committed frame, either in a single input directory or in all of them.
 fn corrupt(bench: &mut Bench, model: &Model, directories: &mut [Directory]) -> Option<Victim> {
     let nth = if bench.draw.chance(2, 3) { 0 } else { directories.len() - 1 };
     let replica = bench.draw.pick(model.replicas.get(nth)?)?.as_ref()?;
@@ -201,7 +201,8 @@ async fn interrupt(
     Ok(report.identity)
 }
 
-/// Runs the repairs that `recover` has asked for, and checks the recovered directory as a database.
+/// Runs the repairs that the `recover` report calls for, then checks that the recovered directory verifies, opens and
+/// returns its events.
 async fn check_result(
     bench: &mut Bench,
     model: &Model,

@@ -1,4 +1,4 @@
-//! Gives the store and the tools a directory or arguments that they must refuse, and checks that they change nothing.
+//! Checks that the store and the offline tools refuse invalid directories and arguments without modifying any file.
 
 use std::path::Path;
 

@@ -18,16 +18,18 @@ use crate::oracle::erased;
 use crate::oracle::removals::Removals;
 use crate::violation::Checked;
 
-/// Time for an open database to apply its tombstones.
+/// How long to keep a database open so that it can overwrite the content of its erased events.
 const REDACTION_TIME: Duration = Duration::from_secs(2);
 
 /// Requires that a partition's events match its log after applying the erasures and trims.
 pub(super) fn check_partition(log: &Log, sizes: Sizes, found: &[Seen], stored: &[Seen]) -> Checked {
-    // If a note was replaced by a placeholder, it is unknown which events are erased or trimmed.
+    // If a repair replaced an internal log record with a placeholder, the model cannot tell which events are erased or
+    // trimmed.
     let is_exact = log.notes().all(|it| it.name != LOST_EVENT_NAME);
     let mut removals = Removals::new(sizes.buckets);
     for note in log.notes().filter(|it| is_exact && it.stream == "removals") {
-        // If a repair knows the effect of a lost note, it writes a replacement that contains only the partition.
+        // If a repair knows the effect of a lost erase or restore record, it writes a replacement record whose one-byte
+        // payload names only the partition.
         let is_blank = matches!(&*note.name, b"restored" | b"erased") && note.payload.len() == 1;
         match is_blank {
             true => removals.add_blank(log.bucket, note.id),
@@ -55,8 +57,8 @@ pub(super) async fn drill(bench: &mut Bench, original: &Directory) -> Checked {
     let Some(log) = logs.iter().find(|it| it.notes().any(|note| note.stream == "removals")) else {
         return Ok(());
     };
-    // Corrupt only a frame that a later frame's commit hint covers. Otherwise the corruption could pass for a torn
-    // write.
+    // Corrupt only a frame that a later frame's `commit_hint` records as committed. Otherwise the corruption could be
+    // mistaken for a torn write.
     let committed = log.frames.iter().map(|it| it.commit_hint).max().unwrap_or(0);
     let Some(victim) = bench.draw.pick(&log.frames).filter(|it| it.index <= committed) else {
         return Ok(());

@@ -22,7 +22,8 @@ use super::{database, verify};
 use crate::history::Seen;
 use crate::violation::{Checked, Violation};
 
-/// The maximum number of repair rounds. A repair may uncover corruption that an index file or a checkpoint has hidden.
+/// The maximum number of times that `repair` is run on a bucket. Several may be needed, because one repair can uncover
+/// corruption that an index file or a checkpoint was hiding.
 const MAX_REPAIRS: usize = 12;
 
 /// An operator who repairs one bucket, and the losses that were accepted so far.
@@ -43,7 +44,8 @@ impl Operator {
         Self { bucket, sizes, cuts_tail, ..Self::default() }
     }
 
-    /// Repeats `sierradb repair` until it finds no corruption. Returns false if the rounds run out first.
+    /// Repeats `sierradb repair` until it finds no corruption. Returns false if that takes more than `MAX_REPAIRS`
+    /// attempts.
     pub(super) async fn repair(&mut self, io: &Io) -> Result<bool, RepairError> {
         finish_repair(io, dir(), self.bucket).await?;
         for _ in 0..MAX_REPAIRS {
@@ -92,8 +94,8 @@ impl Operator {
     }
 }
 
-/// Repairs the corrupt copy on the bench and returns the repaired directory. Sometimes reloads the copy and repeats the
-/// repair with an interruption.
+/// Repairs the corrupted directory loaded on `bench`, and returns the result. Sometimes reloads the corrupted directory
+/// and repeats the repair, interrupting it with a power loss or disk error.
 pub(super) async fn drill(bench: &mut Bench, case: Case<'_>) -> Result<Directory, Violation> {
     let (bucket, sizes) = (case.log.bucket, Sizes::of(case.original));
     let cuts_tail = bench.draw.chance(1, 3);
@@ -105,8 +107,8 @@ pub(super) async fn drill(bench: &mut Bench, case: Case<'_>) -> Result<Directory
     let has_repaired = operator.cut.is_some() || !operator.holes.is_empty();
     if has_repaired && bench.draw.chance(1, 2) {
         check_files(bench, case, &operator)?;
-        // Measure and subtract the final pass, which only confirms that nothing is left to repair, so that the
-        // interruption hits actual repair work.
+        // Subtract the disk operations of the final pass, which only confirms that nothing is left to repair, so that
+        // the interruption is scheduled during actual repair work.
         let last_run = bench.host.completions();
         succeeds("repair/failed", Operator::new(bucket, sizes, cuts_tail).repair(&bench.io).await)?;
         let operations = operations.saturating_sub(bench.host.completions() - last_run);
@@ -123,7 +125,7 @@ pub(super) async fn drill(bench: &mut Bench, case: Case<'_>) -> Result<Directory
     Ok(repaired)
 }
 
-/// Repairs without faults, and then cuts the power.
+/// Runs the repair to completion without injected faults, then simulates a power loss to expose unsynced changes.
 pub(super) async fn finish(bench: &mut Bench, operator: &mut Operator) -> Checked {
     let is_done = succeeds("repair/failed", operator.repair(&bench.io).await)?;
     ensure!(is_done, "repair/endless", "the bucket is corrupt after {MAX_REPAIRS} repairs");
@@ -160,8 +162,8 @@ fn check_files(bench: &Bench, case: Case<'_>, operator: &Operator) -> Result<Dir
         let changed = repaired.differences(case.copy).into_iter().find(is_foreign);
         same("repair/other-file-changed", changed, None)?;
     }
-    // A repair removes all evidence of durability except the state file, so a second repair may mistake corruption for
-    // a torn write.
+    // After one repair, only the state file still proves which frames were durable. Without that proof, a second repair
+    // may mistake corruption for a torn write.
     let is_one_run = operator.cut.is_none() && !operator.is_interrupted;
     let is_proven = case.is_recorded() || (is_one_run && case.is_proven());
     let log = Log::read(&repaired, operator.bucket);
@@ -232,7 +234,8 @@ fn check_events<'a>(
     Ok(placeholders)
 }
 
-/// Checks that the loss reports that the operator accepted count exactly the placeholder events that were written.
+/// Checks that the number of placeholder events written equals the number of lost events announced in the repair
+/// previews.
 fn check_announced(operator: &Operator, placeholders: &[&Seen]) -> Checked {
     let (mut announced, mut written) = (BTreeMap::new(), BTreeMap::new());
     for lost in operator.holes.iter().flat_map(|loss| &loss.partitions) {

@@ -11,7 +11,7 @@ use super::node::{Record, Replica};
 use super::recover::{Report, path};
 use crate::violation::{Checked, Violation};
 
-/// One frame that is corrupt in some of the directories.
+/// The frame that the test has corrupted in one or more of the input directories of `recover`.
 #[derive(Debug)]
 pub(super) struct Victim {
     pub(super) bucket: u16,
@@ -200,7 +200,8 @@ impl Model {
                 wide(events.filter(|event| event.partition == partition).count())
             };
             let committed = self.holders(bucket).map(|(_, it)| count(it)).max().unwrap_or(0);
-            // Corruption may hide that some entries were committed.
+            // Allow a lower sequence in the corrupted bucket, because the corruption may have destroyed the evidence
+            // that some entries were committed.
             let is_right =
                 *next == committed || (*next < committed && self.victim_in(bucket).is_some());
             ensure!(

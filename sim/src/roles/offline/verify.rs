@@ -42,7 +42,8 @@ pub(super) async fn run(bench: &Bench, options: VerifyOptions) -> Result<VerifyR
     Ok(report)
 }
 
-/// Verifies the loaded `copy` of `original` with random options, and requires the predicted report.
+/// Runs `verify` with random options on `copy`, a corrupted copy of `original` that must already be loaded. Checks that
+/// the report matches the model's prediction.
 pub(super) async fn check(
     bench: &mut Bench,
     original: &Directory,
@@ -120,7 +121,7 @@ pub(super) async fn check_result(bench: &Bench, code: &str, logs: &[Log]) -> Che
     logs.iter().try_for_each(|log| check_counts(&report, log))
 }
 
-/// Checks that the report's frame, event and byte counts for a bucket match the independent reader's `log`.
+/// Checks that the report's frame, event and byte counts for a bucket match `log`, which the simulator parsed itself.
 pub(super) fn check_counts(report: &VerifyReport, log: &Log) -> Checked {
     let found = report.buckets.iter().find(|it| it.bucket_id == log.bucket);
     let found = found.map(|it| (it.frames, it.events, it.frame_bytes, it.last_index));

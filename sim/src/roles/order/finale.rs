@@ -1,5 +1,5 @@
-//! Checks after the faults that every member serves ordered reads, even while another member is down, and that an idle
-//! cluster stops writing ticks.
+//! Checks, once fault injection has ended, that every member serves `EALL … ORDERED`, even while another member is
+//! down. Also checks that an idle cluster stops writing ticks (internal log records that only advance the time).
 
 use sierradb_io::Prng;
 
@@ -13,7 +13,7 @@ use crate::workload::stage::{now_ms, sleep_ms};
 /// The time allowed to detect a dead link, elect leaders and serve a read.
 const SERVED_WITHIN_MS: u64 = 15_000;
 
-/// The pause between two polls. Three pauses exceed a leader's lease.
+/// The delay between polls, chosen so that three delays are longer than a leader's lease.
 const POLL_MS: u64 = 400;
 
 /// Retries an ordered read on `machine` until it succeeds. Returns false on timeout.
@@ -48,7 +48,7 @@ pub(super) async fn settle(reader: &mut Reader<'_>, draw: &mut Prng) -> Checked 
     let seat = reader.seat;
     seat.until_calm().await;
     for machine in seat.members() {
-        // Other roles may disturb the cluster again.
+        // Stop checking if another role has made the cluster unhealthy again.
         let Some(since_ms) = reader.calm_since_ms() else { break };
         let is_served = insist(reader, machine, draw).await?;
         let is_excused = cannot_enable(reader) || reader.calm_since_ms() != Some(since_ms);
@@ -62,7 +62,8 @@ pub(super) async fn settle(reader: &mut Reader<'_>, draw: &mut Prng) -> Checked 
     hidden::probe(seat, seat.fleet().member(draw.next_u64())).await
 }
 
-/// Checks that ordered reads of an idle cluster write no more notes once every member has served one read.
+/// Checks that `EALL … ORDERED` on an idle cluster writes no more internal log records once every member has served one
+/// such read.
 pub(super) async fn poll_idle(reader: &mut Reader<'_>, draw: &mut Prng) -> Checked {
     let (fleet, world) = (reader.seat.fleet(), &reader.seat.stage.world);
     let mut counts = Vec::new();
@@ -73,8 +74,8 @@ pub(super) async fn poll_idle(reader: &mut Reader<'_>, draw: &mut Prng) -> Check
             }
         }
         world.advance()?;
-        // Track the legitimate causes of new notes: a new leader or a repaired replica may write one tick, and groups
-        // and removals write notes after a delay.
+        // Track the legitimate causes of new internal log records: a new leader or a repaired replica may write one
+        // clock tick, and consumer groups and removals write records after a delay.
         let unrelated = world
             .ghost
             .borrow()

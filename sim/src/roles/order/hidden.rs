@@ -1,4 +1,4 @@
-//! Checks that the internal notes in the log are invisible to clients, both in reads and in counts.
+//! Checks that notes (internal log records) are invisible to clients, both in reads and in counts.
 
 use sierradb_protocol::{ErrorCode, Value};
 use uuid::Uuid;
@@ -9,10 +9,10 @@ use crate::roles::reply::info_value;
 use crate::roles::{Link, Seat};
 use crate::violation::{Checked, require};
 
-/// A partition number that does not exist, even among the hidden note partitions.
+/// A partition number that does not exist, even among the hidden partitions that store internal log records.
 const NO_PARTITION: u16 = 60_000;
 
-/// Commands that name a partition, with the arguments that follow it.
+/// Commands that take a partition number, each paired with the arguments to send after that number.
 const BY_PARTITION: [(&str, &str); 4] =
     [("EPSCAN", " - +"), ("EPSEQ", ""), ("EPSEEK", " TIME 0"), ("EREAD PARTITIONS", " FROM 0")];
 
@@ -46,7 +46,7 @@ async fn read(link: &mut Link, note: &Seen) -> Checked {
         let hidden = link.ask_line(&format!("{command} {}{rest}", note.partition)).await;
         let missing = link.ask_line(&format!("{command} {NO_PARTITION}{rest}")).await;
         let is_hidden = match (&hidden, &missing) {
-            // A server that shuts down refuses every request.
+            // Accept `TRYAGAIN`, which a server returns for every request while it is shutting down.
             (None | Some(Value::Error { code: ErrorCode::TryAgain, .. }), _) => true,
             (Some(Value::Error { .. }), None) => true,
             (

@@ -12,7 +12,8 @@ use crate::violation::{Checked, Violation, require};
 use crate::workload::answer;
 use crate::workload::stage::{now_ms, sleep_ms};
 
-/// How long a read may take. It needs several round trips, and waits for leaders.
+/// The timeout for `EALL … ORDERED`. It is long because the read needs several round trips and may wait for leader
+/// elections.
 const PATIENCE_MS: u64 = 6_000;
 
 /// The maximum number of pages read in one step.
@@ -23,7 +24,8 @@ pub(super) struct Reader<'a> {
     link: Option<Link>,
     /// Whether `link` is known to be connected to a cluster node instead of a single server.
     is_cluster: bool,
-    /// The era and the next cursor of the replay in progress.
+    /// The era (number of restores and recoveries) in which the current full replay began, and the cursor at which it
+    /// continues.
     replayed: (usize, Cursor),
 }
 
@@ -61,7 +63,7 @@ impl<'a> Reader<'a> {
         self.link.is_some()
     }
 
-    /// A cursor just before the newest events that clients have seen.
+    /// Returns a cursor that is, in each partition, just before or just after the newest event that clients have seen.
     pub(super) fn near_end(&self, draw: &mut Prng) -> Cursor {
         let next = self.seat.floors().into_iter().map(|floor| floor.saturating_sub(draw.below(2)));
         Cursor { turn: 0, next: next.collect() }
@@ -185,7 +187,8 @@ impl<'a> Reader<'a> {
         require(is_valid, "order", "page", || {
             format!("{} events up to {next:?} came with {:?}", events.len(), page.cursor)
         })?;
-        // Treat an empty page as the end: it sets `has_more` only if events were committed during the read.
+        // Treat an empty page as the end of the log even if it sets `has_more`, which then only means that events were
+        // committed during the read.
         let is_end = !page.has_more || events.is_empty();
         let has_all = next.iter().zip(&sent.floors).all(|(next, floor)| next >= floor);
         require(has_all || !is_end, "order", "stale", || {

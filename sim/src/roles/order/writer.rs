@@ -61,7 +61,7 @@ impl<'a> Writer<'a> {
         Ok(())
     }
 
-    /// The previous connection, or a new one to any member.
+    /// Returns, at random, either the previous connection or a new connection to a random member.
     async fn connect(&mut self, draw: &mut Prng) -> Option<Link> {
         if let Some(link) = self.link.take().filter(|it| it.is_open() && draw.chance(1, 2)) {
             return Some(link);

@@ -40,8 +40,8 @@ pub(super) fn via(seat: &Seat, machine: usize) -> Via {
 /// Sends a random change to a user through a member, and sometimes follows it with a check or another command.
 pub(super) async fn send_drawn(seat: &Seat, member: u64, user: usize, draw: &mut Prng) -> Checked {
     let user = USERS.get(user).copied().unwrap_or(USERS[0]);
-    // Reset or delete only the `temp` users. An unanswered deletion would excuse any lost grant, so the other users are
-    // only ever given grants.
+    // Reset or delete only the `temp` users. The other users only ever gain permissions, so that a lost permission is
+    // detected and cannot be attributed to an unanswered deletion.
     let kind = match draw.below(4) {
         0 if user.starts_with("temp") => Kind::Reset,
         1 if user.starts_with("temp") => Kind::Delete,
@@ -153,7 +153,8 @@ pub(super) async fn request(seat: &Seat, link: &mut Link, line: &str) -> Result<
 async fn back_up(seat: &Seat, link: &mut Link) -> Checked {
     let (sent_ms, has_events) = (now_ms(), seat.stage.acks.get() > 0);
     let reply = link.ask_line("EBACKUP MOMENT").await;
-    // If its disk fails or stalls, the server takes the snapshot without first writing the users to the log.
+    // Require a healthy disk: if the disk fails or stalls, the server takes the backup snapshot without first writing
+    // the users to the log.
     let is_sound = !matches!(seat.stage.world.trouble, Trouble::Errors | Trouble::Full)
         && seat.fleet().machine(link.machine).calm_since_ms().is_some_and(|it| it < link.since_ms);
     if matches!(reply, Some(Value::Map(_))) && has_events && is_sound {

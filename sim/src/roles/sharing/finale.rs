@@ -15,7 +15,8 @@ use crate::roles::reply::info_value;
 use crate::violation::{Checked, Violation, require};
 use crate::workload::stage::{now_ms, sleep_ms};
 
-/// The time allowed for all nodes to agree. Each synchronises its users with the log once a second.
+/// The time allowed for all nodes to end up with the same users, given that each node syncs its users with the log once
+/// a second.
 const AGREE_MS: u64 = 2_500;
 
 /// A user that logs in on all members and is then deleted.
@@ -27,7 +28,8 @@ pub(super) async fn run(seat: &Seat, upgrade: Option<Upgrade>, draw: &mut Prng) 
     }
     let members = seat.members();
     let race = members.iter().map(|it| changes::send(seat, *it, USERS[0], Kind::Grant));
-    // A cluster that lost a node before shared users were enabled rejects all user changes.
+    // Stop if a change was not acknowledged. This is legitimate in a cluster that lost a node before shared users were
+    // enabled, because it rejects all user changes.
     if try_join_all(race).await?.iter().any(Option::is_none) {
         return Ok(());
     }

@@ -13,10 +13,11 @@ use crate::roles::Seat;
 use crate::violation::{Checked, Violation};
 use crate::workload::stage::{now_ms, sleep_ms};
 
-/// The pause between two attempts.
+/// The delay before `ACL SHARE` is retried.
 const RETRY_MS: u64 = 200;
 
-/// How long after the faults the operator keeps trying. Any error of a healthy cluster is reported at once.
+/// How long the operator keeps retrying `ACL SHARE` after fault injection ends. An error from a healthy cluster is not
+/// retried, but reported as a violation.
 const PATIENCE_MS: u64 = 20_000;
 
 /// The name prefix of the users that are created on individual nodes before `ACL SHARE`.

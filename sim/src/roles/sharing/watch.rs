@@ -14,7 +14,7 @@ use crate::roles::{Seat, words};
 use crate::violation::{Checked, Violation, require};
 use crate::workload::stage::{now_ms, sleep_ms};
 
-/// The interval between two checks of a running server.
+/// The interval between `ACL LIST` checks of a running server.
 const LOOK_MS: u64 = 700;
 
 /// How often a watcher checks whether its machine has started again.
@@ -23,7 +23,7 @@ const POLL_MS: u64 = 20;
 /// How long a request waits for its reply.
 const GIVE_UP_MS: u64 = 5_000;
 
-/// How long the watchers go on after the faults while nodes may still join.
+/// The maximum time to keep checking users after fault injection ends, while nodes may still be joining.
 const OVERTIME_MS: u64 = 20_000;
 
 /// How long a user change waits for the other nodes to apply it. Also the interval at which each node reads the users
@@ -68,7 +68,7 @@ pub(super) async fn look(seat: &Seat, machine: usize) -> Result<Option<Vec<Strin
     link.send(&requests).await;
     let mut replies = Vec::new();
     for _ in &requests {
-        // A server that shuts down refuses every request.
+        // Treat `TRYAGAIN` as no reply, because a server returns it for every request while it is shutting down.
         let is_served = |it: &Value| !matches!(it, Value::Error { code: ErrorCode::TryAgain, .. });
         let Some(reply) = link.next(GIVE_UP_MS).await.filter(is_served) else { return Ok(None) };
         replies.push(reply);
@@ -102,7 +102,8 @@ pub(super) async fn look(seat: &Seat, machine: usize) -> Result<Option<Vec<Strin
         let is_own = change.via.is_some_and(|it| {
             it == server || (keeps_copy && (it.machine, it.disk) == (machine, server.disk))
         });
-        // A change that was acknowledged before its timeout has reached all connected nodes.
+        // The server waits up to `TICK_MS` for other nodes to apply a user change, so a change that was acknowledged
+        // sooner has reached all connected nodes.
         let is_announced = |since_ms: u64| {
             change.via.is_some()
                 && since_ms + crate::roles::seat::SETTLE_MS <= change.sent_ms

@@ -67,7 +67,8 @@ impl<'a> Admin<'a> {
         Ok(connection)
     }
 
-    /// Logs in as a limited user, if it has a known password.
+    /// Opens a second connection to `visit`'s server, logged in as the user `name`. Interrupts the step if none of the
+    /// test passwords is valid for that user.
     pub(super) async fn log_in(&self, visit: &Connection, name: &str) -> Attempt<Connection> {
         let users = self.users(visit)?;
         let admits =
@@ -92,14 +93,14 @@ impl<'a> Admin<'a> {
         machine.is_serving() && machine.host.boots() == connection.client.boot
     }
 
-    /// The users of a connection's server.
+    /// Returns the users that the model expects on the server that `connection` is connected to.
     pub(super) fn users(&self, connection: &Connection) -> Attempt<Rc<Table>> {
         let stage = &self.seat.stage;
         let users = stage.rights.users(stage, connection.client.machine);
         users.filter(|_| self.is_current(connection)).ok_or(Stop::Interrupted)
     }
 
-    /// The users file of a connection's server as it is now.
+    /// Reads the current users file of the server that `connection` is connected to.
     pub(super) fn file(&self, connection: &Connection) -> Option<Vec<u8>> {
         self.seat.fleet().machine(connection.client.machine).host.current_image(&self.setup.path)
     }
@@ -136,7 +137,8 @@ impl<'a> Admin<'a> {
         Ok(())
     }
 
-    /// Restricts `default` on every member where it is unlimited, in the same way throughout a run.
+    /// Disables or restricts the `default` user on every member where it still has full permissions. The seed selects
+    /// the ACL rules, so all members get the same rules.
     pub(super) async fn close_all(&self) -> Attempt {
         let rules = if self.seat.spec().seed.is_multiple_of(3) { LIMITED_DEFAULT } else { "off" };
         for machine in self.seat.members() {
@@ -220,8 +222,8 @@ impl<'a> Admin<'a> {
         }
     }
 
-    /// Checks that `users.required` exists exactly if `default` is restricted, and that its creation or removal is
-    /// durable.
+    /// Checks that the marker file `users.required` exists if and only if the `default` user is restricted, and that
+    /// the file's creation or removal is durable.
     fn check_marker(&self, number: usize, stored: &Document, had_marker: bool) -> Checked {
         let (host, is_due) =
             (&self.seat.fleet().machine(number).host, self.setup.is_restricted(stored));

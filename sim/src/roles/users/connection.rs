@@ -1,4 +1,4 @@
-//! A connection of the administrator or of a limited user.
+//! A server connection that is logged in as the administrator or as a user with restricted permissions.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -10,15 +10,15 @@ use crate::roles::reply::number;
 use crate::roles::{Link, Seat, words};
 use crate::violation::Violation;
 
-/// How long a reply may take. It exceeds the longest delay of a wrong password.
+/// The reply timeout. It must be longer than the maximum time by which the server delays its reply to a wrong password.
 pub(super) const PATIENCE_MS: u64 = 2_800;
 
 /// Why a step has ended early.
 #[derive(Debug)]
 pub(super) enum Stop {
-    /// A fault got in the way, or the step does not apply.
+    /// An injected fault interrupted the step, or the step's preconditions were not met.
     Interrupted,
-    /// A promise is broken.
+    /// The server violated one of its guarantees.
     Violated(Violation),
 }
 
@@ -31,7 +31,7 @@ impl From<Violation> for Stop {
 /// The result of a step, or of a part of one.
 pub(super) type Attempt<T = ()> = Result<T, Stop>;
 
-/// Identifies a connection among those of all servers.
+/// Identifies a connection uniquely across all servers and their restarts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct ClientId {
     pub(super) machine: usize,
@@ -84,7 +84,7 @@ impl Connection {
         self.link.send(requests).await;
     }
 
-    /// The next reply. Pushes are skipped.
+    /// Returns the next reply, skipping push messages.
     pub(super) async fn reply(&mut self) -> Attempt<Value> {
         loop {
             let value = self.link.next(PATIENCE_MS).await.ok_or(Stop::Interrupted)?;
@@ -128,7 +128,7 @@ impl Drop for Connection {
     }
 }
 
-/// Whether no fault has hit `machine` or the network links of `seat` since `since_ms`.
+/// Returns whether `machine` and this actor's network links have been free of faults since `since_ms`.
 pub(super) fn is_undisturbed(seat: &Seat, machine: usize, since_ms: u64) -> bool {
     let calm_ms = seat.fleet().machine(machine).calm_since_ms();
     calm_ms.is_some_and(|it| it.max(seat.fleet().cut_until_ms(seat.number)) < since_ms)

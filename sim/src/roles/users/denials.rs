@@ -28,8 +28,8 @@ const GHOST: &str = "ghost";
 /// The maximum number of entries in `ACL LOG`.
 const KEPT: usize = 128;
 
-/// Before this simulation time, similar denials always share one log entry, because the server groups them for a
-/// minute.
+/// The simulation time until which repeated denials are certain to share one `ACL LOG` entry. It is just under the
+/// minute for which the server groups similar denials.
 const GROUPED_MS: u64 = 55_000;
 
 /// Requests that are denied, each with the `reason` and `object` of its `ACL LOG` entry.
@@ -61,10 +61,12 @@ fn own_entries(log: &Value) -> impl Iterator<Item = &Value> {
         .filter(|entry| [USER, GHOST].contains(&text(field(entry, "username")).as_str()))
 }
 
-/// A reply to `ACL LOG`, and for each reason the number of denials that `INFO` counts but that reply does not.
+/// The server's record of denied requests at one moment: the `ACL LOG` reply, and how it differs from the `INFO`
+/// counters.
 struct Snapshot {
     log: Value,
-    /// The `INFO` counters minus the logged counts, or `None` if a denial occurred between reading the two.
+    /// For each denial reason, the `INFO` counter minus the count in `ACL LOG`. `None` if another denial occurred while
+    /// these were being read.
     unlogged: Option<[i64; 3]>,
 }
 
@@ -88,7 +90,7 @@ pub(super) async fn run(admin: &Admin<'_>, draw: &mut Prng, machine: usize) -> A
     let mut connection = admin.log_in(&visit, USER).await?;
     let before = snapshot(&mut visit).await?;
     let Some(caused) = cause(admin, draw, &mut connection).await? else { return Ok(()) };
-    // A dry run is not logged.
+    // Send a denied `ACL DRYRUN`, which must not add an entry to `ACL LOG`.
     visit.ask(&format!("ACL DRYRUN {USER} PING")).await?;
     let after = snapshot(&mut visit).await?;
     if items(&after.log).len() < KEPT && connection.client.boot == visit.client.boot {
@@ -203,8 +205,8 @@ fn check_entries(before: &Value, after: &Value, caused: &[Key], client: usize) -
     })
 }
 
-/// Checks that a limited user sees the same `ACL LOG` entries as the administrator, with the ids of unreadable streams
-/// redacted.
+/// Checks that a user with restricted permissions sees the same `ACL LOG` entries as the administrator, except that the
+/// ids of streams it may not read are redacted.
 fn check_redaction(seen: &Value, log: &Value) -> Checked {
     let redacted = |entry| {
         let [user, reason, context, object] = key_of(entry);

@@ -28,13 +28,13 @@ pub(super) fn put(admin: &Admin<'_>, visit: &Connection, bytes: &[u8]) -> Attemp
     Ok(())
 }
 
-/// The lines of a file.
+/// Splits a users file into lines. A missing file yields a single comment line.
 pub(super) fn lines_of(file: Option<&[u8]>) -> Vec<String> {
     let text = String::from_utf8_lossy(file.unwrap_or(b"# Users")).replace('\u{feff}', "");
     text.replace("\r\n", "\n").split_terminator(['\n', '\r']).map(str::to_owned).collect()
 }
 
-/// Removes the line of a user.
+/// Removes the line that defines the user `name` from the lines of a users file.
 pub(super) fn remove_user(lines: &mut Vec<String>, name: &str) {
     lines.retain(|line| line.starts_with('#') || line.split_whitespace().nth(1) != Some(name));
 }
@@ -87,7 +87,7 @@ fn next_change(draw: &mut Prng) -> Change {
     }
 }
 
-/// Draws a broken version of a users file. `None` stands for a deleted file.
+/// Returns a randomly corrupted version of a users file, or `None` to have the file deleted.
 pub(super) fn broken(draw: &mut Prng, setup: &Setup, file: Option<&[u8]>) -> Option<Vec<u8>> {
     let mut lines = lines_of(file);
     match draw.below(24) {
@@ -113,7 +113,7 @@ pub(super) fn broken(draw: &mut Prng, setup: &Setup, file: Option<&[u8]>) -> Opt
 pub(super) async fn break_briefly(admin: &Admin<'_>, draw: &mut Prng, machine: usize) -> Attempt {
     let (stage, path) = (&admin.seat.stage, &admin.setup.path);
     let mut visit = admin.visit(machine).await?;
-    // No other role may copy or restart the machine meanwhile.
+    // Take the fleet lock, so that no other role copies or restarts the machine while its users file is broken.
     let turn = within_ms(1, stage.fleet.turn()).await.ok_or(Stop::Interrupted)?;
     admin.users(&visit)?;
     let old = admin.file(&visit);

@@ -1,4 +1,4 @@
-//! Reads users back with the subcommands that change nothing, and compares the replies with the model.
+//! Queries users with the read-only `ACL` subcommands, and compares the replies with the model.
 
 use bytes::Bytes;
 use sierradb_io::Prng;
@@ -183,8 +183,8 @@ pub(super) async fn audit(admin: &Admin<'_>, draw: &mut Prng) -> Attempt {
     Ok(())
 }
 
-/// Gives two machines identical users, then makes one small or equivalent change on the second machine, to test
-/// `users_digest`.
+/// Tests `users_digest`: gives two machines identical users, then either changes one user slightly or only reorders its
+/// rules on the second machine.
 async fn make_similar(
     admin: &Admin<'_>,
     draw: &mut Prng,

@@ -1,4 +1,5 @@
-//! Sends requests as a limited user. Each must be denied exactly if the model says so, and none may reveal an unreadable stream.
+//! Sends requests as a user with restricted permissions. A request must be denied if and only if the model denies it,
+//! and no reply may reveal a stream that the user may not read.
 
 use bytes::Bytes;
 use sierradb_io::Prng;
@@ -20,7 +21,7 @@ use crate::roles::reply::{field, items, ok, text};
 use crate::roles::{Seat, words};
 use crate::violation::require;
 
-/// The number of requests that are drawn for one pipeline.
+/// The number of random requests generated for one pipeline.
 const PIPELINE: usize = 12;
 /// The number of requests with filters or conditions that are added to a pipeline.
 const FILTERED: usize = 3;
@@ -32,7 +33,7 @@ pub(super) struct Stored {
     partition_key: Uuid,
 }
 
-/// Any event that is known to be stored.
+/// Picks a random submitted event, and returns it if it is known to be stored.
 pub(super) fn stored_event(seat: &Seat, draw: &mut Prng) -> Option<Stored> {
     let ledger = seat.stage.world.ledger.borrow();
     let id = *draw.pick(ledger.ids())?;
@@ -104,7 +105,7 @@ pub(super) async fn send_drawn(
     ask_judged(admin, connection, &drawn).await.map(drop)
 }
 
-/// The connection of a limited user, and the administrator's connection to the same server.
+/// Two connections to the same server: one as a user with restricted permissions, and one as the administrator.
 struct Session<'a> {
     admin: &'a Admin<'a>,
     visit: Connection,
@@ -193,7 +194,8 @@ impl Session<'_> {
         })?)
     }
 
-    /// Appends to a stream of the run. The ledger checks that a denied append is never stored.
+    /// Appends to one of the workload's streams as the restricted user. If the append is denied, the ledger checks that
+    /// it is never stored.
     async fn append(&mut self, draw: &mut Prng) -> Attempt {
         let Self { admin, connection, .. } = self;
         let stage = &admin.seat.stage;

@@ -25,8 +25,8 @@ const FIRST_DELAY_MS: u64 = 50;
 
 const MAX_DELAY_MS: u64 = 2_000;
 
-/// A time within which the server certainly keeps its login delay. It resets the delay after a minute without a wrong
-/// password.
+/// The time after a wrong password during which the server is certain not to have reset its login delay. It is safely
+/// below the one minute after which the reset happens.
 const REMEMBERED_MS: u64 = 50_000;
 
 /// The extra time that a correct login may take compared with another request, excluding network latency.
@@ -65,7 +65,8 @@ impl<'a> Visitor<'a> {
         Ok(())
     }
 
-    /// Returns the name of the user if the login has succeeded.
+    /// Attempts a login with a random user and password, and checks the reply. Returns the user's name if the login
+    /// succeeded.
     async fn try_login(
         &mut self,
         draw: &mut Prng,

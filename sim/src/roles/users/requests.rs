@@ -1,4 +1,4 @@
-//! Draws requests from the command table for permission checks.
+//! Generates random requests from the command table, for testing permission checks.
 
 use bytes::Bytes;
 use sierradb_io::Prng;
@@ -25,7 +25,7 @@ pub(super) const PREFIXES: [&str; 7] = ["k", "k0", "k0-", "k0-s0", "k1-s", "rare
 const STREAM_COMMANDS: &str = "EALL EALL EAPPEND EBACKUP EMAPPEND EMAPPEND EPSCAN EPSUB EREAD EREAD ESCAN ESCAN ESEEK ESINFO ESTREAMS \
                                ESUB ESUB ESVER EWRITE MEMORY PSUBSCRIBE PSUBSCRIBE PUBSUB SUBSCRIBE SUBSCRIBE EERASE EERASURE ERETAIN ETRIM";
 
-/// Commands besides reads that change neither a server nor the connection.
+/// Commands outside the `read` ACL category that have no side effects on the server or the connection.
 const HARMLESS: &str = "acl|cat acl|users acl|whoami client|id client|info command|count config|get echo ecluster|status \
                         memory|usage ping pubsub|channels pubsub|numpat pubsub|numsub role select slowlog|get time";
 

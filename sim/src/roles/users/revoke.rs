@@ -21,7 +21,8 @@ use crate::workload::stage::now_ms;
 /// How long an undisturbed server may take to close a connection, besides the latency of the network.
 const CLOSE_MS: u64 = 1_000;
 
-/// The initial rules of the user. The first set also lets the user change itself.
+/// Alternative initial ACL rules for the test user. The first alternative also allows the user to change its own
+/// permissions.
 const DEFINITIONS: [&str; 3] = [
     "reset on nopass ~* +@all",
     "reset on nopass ~k* %R~idle-* +@all -@admin",
@@ -106,7 +107,8 @@ pub(super) async fn run(admin: &Admin<'_>, draw: &mut Prng, machine: usize) -> A
     }
 }
 
-/// Whether no subscription of this connection can have ended because of a fault elsewhere in the cluster.
+/// Returns whether the server is standalone or its cluster is healthy, so that a fault on another node cannot have
+/// ended this connection's subscriptions.
 fn is_steady(admin: &Admin<'_>, connection: &Connection) -> bool {
     admin.seat.is_single(connection.client.machine) || admin.seat.is_calm()
 }
@@ -130,7 +132,7 @@ async fn begin(
     };
     let (stage, request) = (&admin.seat.stage, words(line));
     let ticket = stage.rights.sent(stage, connection.client.machine, OWN_USER, &request);
-    // The reply to SUBSCRIBE is a push.
+    // Use the link directly, because `Connection::ask` skips push messages and the reply to `SUBSCRIBE` is a push.
     let reply = connection.link.ask(request).await.ok_or(Stop::Interrupted)?;
     stage.rights.replied(stage, &ticket, &[], &reply)?;
     if matches!(reply, Value::Error { .. }) {

@@ -1,4 +1,4 @@
-//! Draws ACL rules and changes, valid and invalid.
+//! Generates random ACL rules and user changes, both valid and invalid.
 
 use sierradb_io::Prng;
 
@@ -15,7 +15,7 @@ use crate::oracle::rights::rules::{
 /// A user that only the administrator logs in as.
 pub(super) const OWN_USER: &str = "cy";
 
-/// The limited users that are changed at random.
+/// The users whose permissions the administrator changes at random.
 pub(super) const USERS: [&str; 3] = [SHARED_USERS[0], SHARED_USERS[1], OWN_USER];
 
 /// Stream patterns that match some of the workload's streams and overlap each other in various ways.
@@ -89,7 +89,7 @@ pub(super) fn split(text: &str) -> Vec<String> {
     text.split(' ').map(str::to_owned).collect()
 }
 
-/// `ACL SETUSER` with the rules in `text`.
+/// Builds an `ACL SETUSER` change for the user `name` from the space-separated rules in `text`.
 pub(super) fn set(name: &str, text: &str) -> Change {
     Change::Set(name.to_owned(), split(text))
 }
@@ -135,7 +135,7 @@ pub(super) fn increments(draw: &mut Prng) -> Vec<String> {
     rules
 }
 
-/// Draws a change of any kind, which may be invalid.
+/// Generates a random `ACL SETUSER`, `DELUSER`, `SAVE` or `LOAD` change, which may be invalid.
 pub(super) fn change(draw: &mut Prng) -> Change {
     let name = |draw: &mut Prng| match draw.below(16) {
         0 | 1 => "default".to_owned(),

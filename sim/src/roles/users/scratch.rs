@@ -72,7 +72,8 @@ pub(super) async fn start_broken(admin: &Admin<'_>, draw: &mut Prng, machine: us
     )?)
 }
 
-/// Stores one event id in several partitions, and reads it as users that may read some of them.
+/// Stores the same event id in streams of several partitions, then sends `EGET` as users who may read only some of
+/// those streams.
 pub(super) async fn read_same_id(seat: &Seat, draw: &mut Prng) -> Attempt {
     let (io, config) = (boot(seat), configure(SETTINGS)?);
     let body = async {
@@ -136,7 +137,8 @@ async fn check_opening(seat: &Seat, io: &Io, client: &mut Client) -> Attempt {
     )?)
 }
 
-/// Acts as a second node that shares the users file, and then as an editor that ignores the lock.
+/// Tests `ACL SETUSER` against concurrent writers of the users file: first another node that takes the file's lock,
+/// then a text editor that ignores the lock.
 pub(super) async fn share_file(seat: &Seat, draw: &mut Prng) -> Attempt {
     let (io, config) =
         (boot(seat), configure(&format!("{SETTINGS}auth.users_file = '{SHARED_FILE}'"))?);

@@ -1,4 +1,4 @@
-//! Draws the authentication settings and the initial users of a run.
+//! Chooses a simulation's authentication settings and initial users at random.
 
 use sierradb_io::Prng;
 
@@ -8,13 +8,13 @@ use crate::disks::DIR;
 use crate::oracle::rights::passwords::{JOINING, PASSWORDS, TRUSTED};
 use crate::spec::Settings;
 
-/// The user of the trusted clients, unless they use `default`.
+/// The user with full permissions that the ordinary workload clients log in as, unless they use `default`.
 pub(super) const ROOT: &str = "root";
 
-/// The user of joining nodes.
+/// The user that a node logs in as to join the cluster.
 pub(super) const JOINER: &str = "joiner";
 
-/// A limited user in `auth.users`.
+/// A user with restricted permissions that is defined in the `auth.users` setting.
 pub(super) const VIEWER: &str = "viewer";
 
 /// ACL rules that give the `default` user a few read permissions without a login.
@@ -26,11 +26,12 @@ enum Mode {
     Open,
     /// `auth.password` is set.
     Password,
-    /// `users.acl` restricts `default`, so new nodes must copy the users.
+    /// The `users.acl` file in the data directory restricts the `default` user, so a joining node must copy the users
+    /// from the cluster.
     DataFile,
-    /// `auth.users` restricts `default`.
+    /// The `auth.users` setting restricts the `default` user.
     Fixed,
-    /// The file of `auth.users_file` restricts `default`.
+    /// The file named by the `auth.users_file` setting restricts the `default` user.
     NamedFile,
     /// The administrator restricts `default` during the run.
     Later,

@@ -115,8 +115,8 @@ async fn perform(file: &dyn File, change: &Change) {
     done.unwrap();
 }
 
-/// Performs the changes, and records each new version beforehand. The host never yields inside a write, so a crash can
-/// tear a write only at sector boundaries.
+/// Applies `changes` to the simulated files. Before each change, adds the resulting content to `model` as a possible
+/// state after a crash. The host never yields inside a write, so a crash can tear a write only at sector boundaries.
 async fn live(io: &Io, changes: &[Change], model: &mut BTreeMap<u8, Versions>) {
     let mut files = Vec::new();
     for file in 0..FILES {

@@ -13,7 +13,7 @@ use crate::conformance::ops::{Op, SLOTS};
 /// The result of one operation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Outcome {
-    /// The operation's slot has no open file.
+    /// The operation was skipped, because the file handle that it refers to is not open.
     Skipped,
     Done,
     Len(u64),

@@ -6,7 +6,7 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 use sierradb_io::{OpenMode, OpenOptions};
 
-/// How many files and locks are held at a time.
+/// The maximum number of open files, and of locks, that a test holds at a time.
 pub(crate) const SLOTS: usize = 4;
 
 /// A path in the test tree: one of two directories, or one of four entries in such a directory.
@@ -63,7 +63,7 @@ fn dir() -> impl Strategy<Value = TestPath> {
     (0..2_u8, name).prop_map(|(dir, name)| TestPath { dir, name })
 }
 
-/// Byte positions, half of them near the edge of a sector or page.
+/// Generates file offsets, half of them within one byte of a sector boundary.
 fn position() -> impl Strategy<Value = u64> {
     prop_oneof![
         0..20_000_u64,

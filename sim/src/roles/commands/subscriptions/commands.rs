@@ -20,7 +20,8 @@ use crate::violation::{Checked, Violation};
 const LIMIT: usize = 1_024;
 
 impl Client<'_> {
-    /// Records the channels that a request names. For `EACK`, returns the number of events received so far.
+    /// For `SUBSCRIBE`, records which connection first requested each channel. For `EACK`, returns the number of events
+    /// that the subscription has received so far. Returns 0 for all commands but `EACK`.
     pub(in crate::roles::commands) fn before_sending(&mut self, command: &AnyCommand) -> u64 {
         match command.as_base() {
             Some(Command::EAck(ack)) => {
@@ -316,7 +317,7 @@ impl Client<'_> {
     }
 }
 
-/// Parses a pattern, which is modelled as a channel over all partitions.
+/// Parses a `PSUBSCRIBE` pattern. The model treats a pattern as a channel that covers all partitions.
 fn pattern(name: &Bytes) -> Result<(Form, Channel), Refusal> {
     let Pattern { name, glob, from_start } = Pattern::from_word(name.clone())?;
     let all = Channel {

@@ -8,7 +8,7 @@ use tokio::sync::Notify;
 
 use crate::workload::stage::within_ms;
 
-/// One millisecond and one second, in the microseconds in which the sandbox counts time.
+/// One millisecond in microseconds, the sandbox's time unit.
 pub(super) const MILLI: u64 = 1_000;
 pub(super) const SECOND: u64 = 1_000_000;
 
@@ -16,7 +16,7 @@ pub(super) const SECOND: u64 = 1_000_000;
 pub(super) struct ManualClock {
     now_us: AtomicU64,
     wall_us: AtomicU64,
-    /// The highest wall time before any jump of the wall clock.
+    /// The highest time that the wall clock has shown just before a call to `step_wall`.
     before_step_us: AtomicU64,
     moved: Notify,
 }

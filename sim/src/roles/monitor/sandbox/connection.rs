@@ -18,7 +18,7 @@ use crate::roles::monitor::figures::Figures;
 use crate::violation::{Checked, Violation};
 use crate::workload::resp::{self, Unread};
 
-/// How often the sandbox lets the server run before it gives up on a reply.
+/// The maximum number of times that the sandbox polls for a reply.
 const PATIENCE: u32 = 200;
 
 /// The client's end of a connection.
@@ -40,7 +40,8 @@ pub(super) struct Pending {
     pub(super) logged: Json,
 }
 
-/// Takes the bytes that have arrived, without letting other tasks run. Returns whether the stream has ended.
+/// Appends the bytes already received on `stream` to `input`, without letting other tasks run. Returns whether the
+/// stream has ended.
 pub(super) fn take_arrived(stream: &mut Box<dyn Stream>, input: &mut Vec<u8>) -> bool {
     let mut buffer = [0; 4_096];
     let read_all = std::future::poll_fn(|_| {
@@ -136,7 +137,8 @@ impl Sandbox {
             for connection in self.connections.values_mut() {
                 arrived += connection.receive()?;
             }
-            // Stop once little data arrives: the server has unsent output only if it filled a socket buffer.
+            // Stop if less than 32 KiB arrived. No socket buffer was full then, so the server has no output left to
+            // send.
             if arrived < 32 << 10 {
                 return Ok(());
             }

@@ -24,7 +24,7 @@ const HTTP_CONNECTIONS: usize = 64;
 /// How long a disk stalls, in simulated time. The server's manual clock does not advance with it.
 const STALL_MS: u64 = 500;
 
-/// How often the server looks for appends that have waited too long.
+/// The interval at which the server checks for timed-out appends.
 const EXPIRY_US: u64 = 250 * MILLI;
 
 impl Sandbox {
@@ -48,7 +48,7 @@ impl Sandbox {
         same("http/response", request, found, (status, body, allowed))
     }
 
-    /// Sends valid and invalid HTTP requests, sometimes while idle connections take all slots of the port.
+    /// Sends valid and invalid HTTP requests, sometimes while idle connections exhaust the HTTP connection limit.
     pub(super) async fn request_http(&mut self, draw: &mut Prng) -> Checked {
         let mut idle = Vec::new();
         for _ in 0..pick(draw, &[1, 1, HTTP_CONNECTIONS - 1, HTTP_CONNECTIONS]) {
@@ -186,7 +186,8 @@ impl Sandbox {
         Ok(last)
     }
 
-    /// Fills the disk. Appends resume only when the free space exceeds the minimum by one segment.
+    /// Fills the disk and frees it again. Checks that appends are refused until the free space exceeds
+    /// `storage.min_free_bytes` by one segment.
     pub(super) async fn fill_disk(&mut self, draw: &mut Prng) -> Checked {
         let (all, stream) = (Vec::from_iter(0..self.setup.buckets().into()), any_stream(draw));
         for free_bytes in [MIN_FREE_BYTES - 1, MIN_FREE_BYTES + SEGMENT_BYTES - 1] {

@@ -9,7 +9,7 @@ use crate::disks::DIR;
 use crate::roles::monitor::compare::{ensure, extend, field, number, same, same_json, text};
 use crate::violation::{Checked, Violation};
 
-/// The server writes the lines of its journal within this time.
+/// The maximum delay before the server writes a buffered line to its debug journal.
 const WRITE_DELAY_US: u64 = 10 * MILLI;
 
 /// The expected contents of the request log.
@@ -61,7 +61,7 @@ impl Sandbox {
         self.events.push(fields);
     }
 
-    /// Lets the server write all lines of its journal.
+    /// Advances the clock until the server has written all buffered debug journal lines.
     pub(super) async fn flush_journal(&mut self) -> Checked {
         if self.until_sample_us() <= WRITE_DELAY_US {
             self.advance(self.until_sample_us()).await?;
@@ -69,8 +69,8 @@ impl Sandbox {
         self.advance(WRITE_DELAY_US).await
     }
 
-    /// Returns the lines of a ring log, oldest first. Its two files must have consecutive numbers and stay within their
-    /// size.
+    /// Returns the lines of a ring log (a debug log that alternates between two files), oldest first. Checks that the
+    /// files have consecutive sequence numbers and are within their size limit.
     fn ring(&self, name: &str) -> Result<Vec<String>, Violation> {
         let mut halves = Vec::new();
         for half in [0, 1] {
@@ -106,7 +106,7 @@ impl Sandbox {
         found.reverse();
         found.retain(|line| !self.process.tool_ids.contains(&number(line, "conn")));
         let mut expected = std::mem::take(&mut self.requests.expected);
-        // The order is defined only within a connection.
+        // Group the lines by connection, because the request log guarantees no order between connections.
         for lines in [&mut found, &mut expected] {
             lines.sort_by_key(|line| number(line, "conn"));
         }

@@ -41,7 +41,7 @@ type Values = BTreeMap<&'static str, String>;
 #[derive(Debug)]
 pub(super) struct Setup {
     chosen: Values,
-    /// The limit of open files, and how many are in use after recovery.
+    /// The server's open file limit, and the number of file descriptors in use after startup recovery.
     open_files: (u64, u64),
     /// The effective `network.max_clients`, after the server has lowered it to fit the open file limit.
     pub(super) max_clients: u64,
@@ -98,7 +98,7 @@ impl Setup {
         }
     }
 
-    /// A numeric setting.
+    /// Returns the value of the numeric setting `name`, or 0 if it is not set.
     pub(super) fn number(&self, name: &str) -> u64 {
         self.chosen.get(name).and_then(|value| value.parse().ok()).unwrap_or(0)
     }
@@ -264,8 +264,8 @@ impl Sandbox {
             let file = config::ConfigFile { name: "empty.toml".to_owned(), text: " \n".to_owned() };
             let flags = vec![("--dir", "dir", DIR.to_owned())];
             sources = Sources { file: Some(file), flags, ..Sources::default() };
-            // Switch networks, because the in-memory network resolves every name to the loopback address, which would
-            // avoid the expected error.
+            // Switch to `WorldNet`. The in-memory network resolves every name to the loopback address, and a server
+            // that listens on loopback accepts an empty config file.
             self.io = self.io.clone().with_net(Arc::new(crate::net::WorldNet::new(0, 0)));
         }
         // The second server gets its own clock, because it waits some time for the directory lock.

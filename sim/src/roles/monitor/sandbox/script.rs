@@ -39,7 +39,8 @@ use crate::workload::stage::sleep_ms;
 /// The port of the trace collector.
 const COLLECTOR_PORT: u16 = 4_318;
 
-/// The simulated time in which the server finishes any work that is not stalled.
+/// How long a script waits after a step, in simulated time. This is enough for the server to finish any work that is
+/// not stalled.
 const WORK_MS: u64 = 100;
 const STALL_MS: u64 = 10_000;
 

@@ -13,7 +13,7 @@ use crate::roles::monitor::compare::{field, items, number, pick, same, same_json
 use crate::roles::monitor::holdings::Segment;
 use crate::violation::Checked;
 
-/// A periodic pass reads its first segment this long after startup, at the latest.
+/// The maximum delay between server startup and the periodic scrub's first read.
 const FIRST_PAUSE_US: u64 = 600 * SECOND;
 
 impl Sandbox {
@@ -67,7 +67,8 @@ impl Sandbox {
         self.advance(1).await
     }
 
-    /// The path and the size of the secondary index file of `segment` that the scrub reads after `last`.
+    /// Returns the path and size of the next secondary index file of `segment` that the scrubber reads after the file
+    /// `last`.
     fn secondary_after(&self, segment: &Segment, last: &Path) -> Option<(PathBuf, u64)> {
         let files = &self.holdings.segments.get(&(segment.bucket, segment.number))?.secondary_bytes;
         files.iter().find(|(path, _)| *path > last).map(|(path, bytes)| (path.clone(), *bytes))
@@ -77,8 +78,8 @@ impl Sandbox {
     /// duration of the pass.
     pub(super) async fn scrub(&mut self, draw: &mut Prng) -> Checked {
         let segments: Vec<Segment> = self.holdings.segments.values().cloned().collect();
-        // Corrupt an unsealed segment only if it is last in the pass. The scrubber does not pause after such a segment,
-        // so its progress could not be checked otherwise.
+        // Corrupt an unsealed segment only if the scrubber reads it last. The scrubber does not pause after a corrupt
+        // unsealed segment, so this test could not step through any segments that follow.
         let can_rot =
             |(at, it): &(usize, &Segment)| it.index_bytes.is_some() || at + 1 == segments.len();
         let candidates: Vec<(usize, &Segment)> =

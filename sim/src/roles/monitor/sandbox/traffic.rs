@@ -86,13 +86,13 @@ impl Append {
 }
 
 impl Sandbox {
-    /// The partition of a stream.
+    /// Returns the partition that the stream's default partition key maps to.
     pub(super) fn partition_of(&self, stream: &str) -> u64 {
         let hash = (default_partition_key(stream.as_bytes()).as_u128() >> 46) & 0xffff;
         u64::try_from(hash).unwrap_or(0) % self.setup.number("partition.count")
     }
 
-    /// Draws an append that must succeed.
+    /// Generates a random append whose expected versions are correct, so that it must succeed.
     pub(super) fn draw_append(
         &self,
         draw: &mut Prng,
@@ -127,7 +127,8 @@ impl Sandbox {
         Ok(pending)
     }
 
-    /// Waits for the acknowledgement of an append, whose events must then be the last ones of their stream on the disk.
+    /// Waits for an append's acknowledgement, and predicts its request log line from the stream's newest events on
+    /// disk.
     pub(super) async fn acknowledged(
         &mut self,
         mut pending: Pending,
@@ -224,8 +225,8 @@ impl Sandbox {
                 let position = json!(newest.map(|it| it.sequence));
                 (format!("EPSEQ {partition}"), json!({ "position": position }), Some(position))
             }
-            // Fetch only small events: for a large reply, which is built in leased memory, the request log records just
-            // the length.
+            // Use `EGET` only for small events, because the request log records just the length of a large reply, not
+            // the event's position.
             (2, Some(event)) if event.payload.len() < 1_000 => {
                 let found = json!({ "partition": partition, "sequence": event.sequence, "version": event.version });
                 (

@@ -69,7 +69,8 @@ impl Sandbox {
         if process.refusing == 0 {
             self.holdings.check(info, false)?;
             info.expect("server.features", "")?;
-            // The lead is only bounded, because an append refused by a full disk also advances the order clock.
+            // Check `order_clock_ahead_ms` against a range instead of an exact value. An append refused by a full disk
+            // also advances the order clock (the source of append times), but leaves nothing in the log.
             let ahead_us = (self.holdings.newest_ns / 1_000).saturating_sub(self.clock.wall_us());
             let most_ms = self.clock.set_back_us().div_ceil(1_000);
             info.expect_between("server.order_clock_ahead_ms", ahead_us / 1_000, most_ms)?;
@@ -102,5 +103,5 @@ impl Sandbox {
     }
 }
 
-/// The files of a data directory take at least this much of the disk.
+/// The minimum disk space used by a data directory.
 const HEADROOM_BYTES: u64 = 4_096;
