@@ -106,7 +106,7 @@ fn trace_hash_detects_nondeterminism_from_real_clocks_and_hash_map_order() {
 }
 
 #[test]
-fn a_repro_file_round_trips_and_replays_the_same_run() {
+fn serialised_repro_file_replays_the_simulation_with_the_same_trace_hash() {
     let run = RunSpec::draw(3);
     let mut outcome = everything::run(&run, &Options::default());
     assert_eq!(Repro::new(run.clone(), &outcome, Vec::new()), None, "nothing is broken");
@@ -121,7 +121,7 @@ fn a_repro_file_round_trips_and_replays_the_same_run() {
 }
 
 #[test]
-fn every_corpus_file_replays_with_its_expected_result() {
+fn every_repro_file_in_the_regression_corpus_replays_with_its_expected_result() {
     let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("corpus");
     let files = files::repros(&dir).expect("the corpus can be listed");
     assert!(files.len() >= 10, "{} files", files.len());
