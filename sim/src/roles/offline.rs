@@ -85,7 +85,7 @@ pub enum Step {
         /// The number of times that the copy is corrupted and repaired.
         rounds: u8,
     },
-    /// Stops all servers, loses some of them, and recovers the cluster from the others.
+    /// Stops all servers, treats some as permanently lost, and recovers the cluster from the others.
     Recover {
         /// The seed for choosing the surviving nodes and for all other random choices of this step.
         seed: u64,

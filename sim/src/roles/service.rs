@@ -1,7 +1,7 @@
-//! An application that needs appends to succeed during faults.
+//! A client that checks that appends stay available during faults.
 //!
 //! While a majority of a bucket's voters is up, free of faults and connected, an append through one of them must succeed within
-//! [`BOUND_MS`]. So that this is tested often, the role takes one node away for almost the whole run.
+//! [`BOUND_MS`]. So that this is tested often, the role keeps one node faulty for almost the whole run.
 
 use serde::{Deserialize, Serialize};
 use sierradb_io::Prng;

@@ -133,7 +133,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn template_replaces_the_previous_stream_name() {
+    fn each_fill_request_uses_its_own_stream_name() {
         for kind in [Kind::SierraDb, Kind::Redis] {
             let mut fill = Fill::new(kind, Plan::new(10_000, 1));
             assert_eq!(fill.request(48 * 102 + 1, 0), encode(kind, APPEND, "adja-0000102"));

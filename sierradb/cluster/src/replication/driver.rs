@@ -504,7 +504,7 @@ impl Driver {
                 wait_until(io.clock(), not_before).await;
                 let (tell, told) = oneshot::channel();
                 let read = async move { drop(tell.send(log.fetch(index, end, FETCH_BYTES).await)) };
-                // Run the read apart from the other tasks, because verifying and re-encoding about a thousand frames is
+                // Run the read on the compute thread, because verifying and re-encoding about a thousand frames is
                 // slow, and must not delay appends.
                 io.spawner().apart(Box::pin(read)).await;
                 told.await.unwrap_or(Ok(Vec::new())).unwrap_or_else(|error| {

@@ -1,4 +1,4 @@
-//! The entry point through which a fuzzer checks the decodings of a payload.
+//! The entry point through which a fuzzer checks every display format of a payload.
 
 use super::indent::indent;
 use super::show::{Decoding, preview};

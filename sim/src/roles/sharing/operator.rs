@@ -1,5 +1,5 @@
-//! Sends `ACL SHARE` where the documentation demands it: after an upgrade, and after a restore or a recovery that has lost the
-//! shared users or some of their changes.
+//! An operator who sends `ACL SHARE` as the manual says: after an upgrade, and after a restore or a recovery that has lost the
+//! shared users or updates to them.
 
 use std::collections::BTreeMap;
 

@@ -16,7 +16,7 @@ const VISIBLE: [u64; 4] = [4, 7, 8, 9];
 const TRIMMED: u64 = 8;
 const KEY: &str = "550e8400-e29b-41d4-a716-446655440000";
 
-/// Stores [`STREAMS`] in one partition, with the sequences as timestamps, and returns the ids.
+/// Appends one event per letter of [`STREAMS`] to one partition, with its sequence as timestamp. Returns the event ids.
 pub(crate) fn fill(client: &mut Client) -> Vec<String> {
     let events = STREAMS.chars().zip(0..).map(|(stream, time)| {
         format!("EVENT {stream} E TAG t PAYLOAD secret METADATA secret TIMESTAMP {time}")
