@@ -87,7 +87,7 @@ struct Link {
 /// # Ok(())
 /// # }
 /// ```
-#[derive(Debug, Clone)]
+#[derive(Clone)]
 pub struct ClientOptions {
     urls: Vec<String>,
     retry_for: Duration,
@@ -168,6 +168,22 @@ impl ClientOptions {
                 Err(error) => return Err(error),
             }
         }
+    }
+}
+
+impl std::fmt::Debug for ClientOptions {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        // A URL can contain a password.
+        let address = |url: &String| match url.as_str().into_connection_info() {
+            Ok(info) => info.addr().to_string(),
+            Err(_) => "invalid URL".to_owned(),
+        };
+        formatter
+            .debug_struct("ClientOptions")
+            .field("nodes", &self.urls.iter().map(address).collect::<Vec<_>>())
+            .field("retry_for", &self.retry_for)
+            .field("database_id", &self.database_id)
+            .finish_non_exhaustive()
     }
 }
 
@@ -390,4 +406,14 @@ fn config() -> AsyncConnectionConfig {
     AsyncConnectionConfig::new()
         .set_connection_timeout(Some(CONNECT_TIMEOUT))
         .set_response_timeout(Some(RESPONSE_TIMEOUT))
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn debug_output_of_options_has_addresses_but_no_password() {
+        let options = super::ClientOptions::new("redis://ann:hunter2@db:9090").node("hunter2@db");
+        let text = format!("{options:?}");
+        assert!(text.contains("db:9090") && !text.contains("hunter2"), "{text}");
+    }
 }
