@@ -63,8 +63,9 @@ impl Night {
     /// Returns whether the search found no problems.
     pub(crate) fn is_clean(&self) -> bool {
         self.lanes.iter().all(|lane| lane.failing.is_empty() && lane.missed.is_empty())
+            && !self.bugs.is_empty()
             && self.bugs.iter().all(|bug| bug.seeds.is_some())
-            && self.targets.iter().all(|target| target.finding.is_none())
+            && self.targets.iter().all(|target| target.inputs > 0 && target.finding.is_none())
             && self.earlier.iter().all(|(_, still_fails)| !still_fails)
     }
 }
@@ -118,7 +119,7 @@ impl Bug {
             let name = words.next()?.to_owned();
             let seeds = match verdict {
                 "killed" => line.rsplit(" after ").next()?.split_whitespace().next()?.parse().ok(),
-                "SURVIVED" => None,
+                "SURVIVED" | "FAIL" => None,
                 _ => return None,
             };
             Some(Self { name, seeds })
@@ -156,6 +157,18 @@ fn coverage(line: &str) -> Option<(u64, u64)> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn night_is_not_clean_if_the_deliberate_bugs_or_a_fuzzer_did_not_run() {
+        let is_clean = |bugs, fuzzer| {
+            let (bugs, targets) = (Bug::read_all(bugs), vec![Target::read("t", fuzzer)]);
+            Night { bugs, targets, ..Night::default() }.is_clean()
+        };
+        let (killed, fuzzed) = ("killed x after 3 seeds", "stat::number_of_executed_units: 9");
+        assert!(is_clean(killed, fuzzed));
+        assert!(!is_clean("error: could not compile", fuzzed));
+        assert!(!is_clean(killed, "error: could not compile"));
+    }
 
     #[test]
     fn simulator_and_fuzzer_output_is_parsed() {
