@@ -75,6 +75,8 @@ pub struct Attempt {
     pub boot: u64,
     /// Whether the submission was known to be stored when the attempt began.
     pub was_stored: bool,
+    /// The number of events that clients had seen in the first event's stream when the attempt began.
+    pub version_floor: u64,
 }
 
 impl World {
@@ -200,7 +202,9 @@ impl World {
         let mut ledger = self.ledger.borrow_mut();
         let was_stored = ledger.op(op).fate == Fate::Stored;
         ledger.begin(op);
-        Attempt { op, boot, was_stored }
+        let Submission { partition, events, .. } = &*ledger.op(op).submission;
+        let floor_of = |first: &Draft| ledger.version_floor(&(*partition, first.stream.clone()));
+        Attempt { op, boot, was_stored, version_floor: events.first().map_or(0, floor_of) }
     }
 
     /// Checks and records an acknowledged append.
@@ -229,7 +233,7 @@ impl World {
     /// # Errors
     /// Fails if neither the history nor an injected fault justifies the error.
     pub fn refused(&self, attempt: Attempt, failure: &Failure, text: &str) -> Checked {
-        let Attempt { op, boot, was_stored } = attempt;
+        let Attempt { op, boot, was_stored, version_floor } = attempt;
         if self.trouble != Trouble::Lying {
             idempotent::refused(&self.ledger.borrow(), op, failure, was_stored)?;
         }
@@ -242,7 +246,7 @@ impl World {
         match failure {
             Failure::Unknown => ledger.unknown(op, boot),
             Failure::WrongVersion { stream, next } => {
-                self.explain_version(&mut ledger, &submission, stream, *next)?;
+                self.explain_version(&mut ledger, &submission, stream, *next, version_floor)?;
                 ledger.refused(op, boot, true);
             }
             Failure::Duplicate | Failure::KeyMismatch => ledger.refused(op, boot, true),
@@ -255,16 +259,21 @@ impl World {
         Ok(())
     }
 
-    /// Checks a version conflict: the reported version must be durable, and must fail one of the append's expectations.
+    /// Checks a version conflict: the reported version must be current and durable, and must fail one of the append's
+    /// expectations. `first_floor` is [`Attempt::version_floor`].
     fn explain_version(
         &self,
         ledger: &mut Ledger,
         submission: &Submission,
         stream: &str,
         next: u64,
+        first_floor: u64,
     ) -> Checked {
         let key = (submission.partition, stream.to_owned());
-        acked::stream_reaches(&key, next, ledger.version_floor(&key).min(next))?;
+        if submission.events.first().is_some_and(|first| first.stream == stream) {
+            // A restore since the attempt began can have lowered the floor.
+            acked::stream_reaches(&key, next, first_floor.min(ledger.version_floor(&key)))?;
+        }
         let of_stream = |draft: &&Draft| draft.stream == stream;
         let unmet =
             submission.events.iter().filter(of_stream).any(|draft| !draft.expected.is_met_by(next));

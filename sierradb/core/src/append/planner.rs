@@ -148,6 +148,8 @@ pub(crate) struct Planner {
     committed_index: u64,
     hash_seed: u64,
     overlay: Overlay,
+    /// Whether other nodes can commit an entry, and serve it, while it is still in flight here.
+    is_replicated: bool,
     pub(crate) salts: Option<Salts>,
     pub(crate) bugs: Bugs,
 }
@@ -210,6 +212,7 @@ impl Planner {
             committed_index: end.last_index,
             hash_seed,
             overlay: Overlay::new(hash_seed),
+            is_replicated: false,
             salts: None,
             bugs: Bugs::default(),
         }
@@ -241,6 +244,7 @@ impl Planner {
 
     /// Resumes planning after `end`, and treats all entries up to it as committed, whichever node planned them.
     pub(crate) fn restart(&mut self, end: PlanStart) {
+        self.is_replicated = true;
         self.committed_index = end.last_index;
         self.reset(end);
     }
@@ -423,9 +427,10 @@ impl Planner {
         if let Some(kept) = overlaid.filter(|overlaid| overlaid.index <= self.committed_index) {
             return Some(Judged::committed(kept, hash));
         }
-        if let Some(overlaid) =
-            overlaid.filter(|it| draft.is_some_and(|draft| is_welcome(attempt, draft, it)))
-        {
+        // In a cluster, this node's committed version may be stale, so every rejection waits for the entry in flight.
+        if let Some(overlaid) = overlaid.filter(|it| {
+            self.is_replicated || draft.is_some_and(|draft| is_welcome(attempt, draft, it))
+        }) {
             return Some(Judged::in_flight(overlaid, 0, hash));
         }
         let live = attempt.view.live_stream(name);

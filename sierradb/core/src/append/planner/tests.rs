@@ -106,6 +106,23 @@ fn a_conflict_with_an_in_flight_entry_is_reported_only_after_that_entry_commits(
 }
 
 #[test]
+fn a_cluster_leader_reports_no_version_while_the_stream_has_an_entry_in_flight() {
+    let mut bench = Bench::new(3);
+    bench.planner.restart(PlanStart {
+        last_index: 1,
+        next_sequences: vec![3],
+        last_append_time_ns: 0,
+    });
+    let in_flight = bench.planned(ExpectedVersion::Any).index;
+    let verdict = bench.plan(key(1), &[ExpectedVersion::Empty]);
+    let Err(Verdict::Held { index, error: AppendError::WrongVersion { current, .. } }) = verdict
+    else {
+        panic!("{verdict:?}");
+    };
+    assert_eq!((index, current), (in_flight, CurrentVersion::Current(3)));
+}
+
+#[test]
 fn a_conflict_with_committed_events_is_rejected_immediately() {
     let mut bench = Bench::new(3);
     bench.planned(ExpectedVersion::Any);
