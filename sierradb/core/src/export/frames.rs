@@ -29,6 +29,7 @@ use crate::segment::frame::{
     self, FRAME_ALIGN, FRAME_HEADER_LEN, FRAME_MAGIC, Frame, FrameError, FrameHeader, FrameKind,
     FramePlace, LogEntry,
 };
+use crate::segment::mask::has_zero_slice;
 use crate::segment::redact::FILLER;
 use crate::segment::window::Window;
 
@@ -209,10 +210,14 @@ impl Rewriter {
 
     /// Rewrites a frame with an intact body and corrupt padding, and returns its new header checksum.
     fn bad_pad(&mut self, header: FrameHeader, bytes: &Bytes) -> u32 {
+        let offset = self.base + self.offset;
+        if has_zero_slice(bytes.get(FRAME_HEADER_LEN..).unwrap_or_default(), offset) {
+            // The padding's sector was never written. It must stay zero, or a torn write would read as corruption.
+            return self.bad_body(header, bytes);
+        }
         let body_end = FRAME_HEADER_LEN + usize::try_from(header.body_len).unwrap_or(usize::MAX);
         let mut whole = bytes.get(..body_end).unwrap_or_default().to_vec();
         whole.extend_from_slice(frame::pad_for(body_end - FRAME_HEADER_LEN));
-        let offset = self.base + self.offset;
         let Ok(frame) = frame::decode_body(header, whole.into(), offset) else {
             return self.bad_body(header, bytes);
         };

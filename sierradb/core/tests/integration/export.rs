@@ -198,6 +198,38 @@ fn export_preserves_the_location_and_kind_of_corruption() {
     }
 }
 
+#[test]
+fn export_keeps_a_write_torn_if_only_the_sector_with_its_padding_is_missing() {
+    // The payloads end in zeros, so that the body's checksum is still valid without the last sector.
+    let torn = (320..400).step_by(3).filter(|len| {
+        sim::run(1, async |host| {
+            let io = host.boot();
+            let options = DatabaseOptions { bucket_count: 1, ..options() };
+            let database = Database::open_with(io, Path::new(DIR), options).await.unwrap();
+            let event = NewEvent {
+                event_id: Uuid::from_u128(1),
+                stream_id: StreamId::new("s").unwrap(),
+                stream_version: ExpectedVersion::Any,
+                event_name: "Happened".into(),
+                timestamp: 1,
+                payload: vec![0; *len],
+                metadata: Vec::new(),
+            };
+            let key = default_partition_key(b"s");
+            database.append_events(Transaction::new(key, key, vec![event]).unwrap()).await.unwrap();
+            host.power_loss();
+            assert!(host.overwrite(FIRST_SEGMENT, 4_608, &[0; 512]));
+            let io = host.boot();
+            copy(&io, ExportDepth::Full).await;
+            let [original, copied] =
+                [check(&io, DIR).await, check(&io, COPY).await].map(|it| it.buckets[0].ending);
+            assert_eq!(original, copied, "payload of {len} bytes");
+            original == sierradb::LogEnding::Torn
+        })
+    });
+    assert!(torn.count() > 0);
+}
+
 /// Corrupts a random range of a random segment.
 async fn damage(io: &Io, prng: &mut Prng) {
     let dir = format!("{DIR}/buckets/0000{}", prng.below(2));
