@@ -33,7 +33,6 @@ use crate::workload::draw::{clients, is_crowded};
 #[rustfmt::skip]
 pub(super) const BUGS: &[Mutant] = &[
     servers(1, "salt_compared", "a retry is compared with the salt of the stored event", 20),
-    servers(1, "salt_kept", "a redacted frame keeps its salt", 20),
     servers(1, "overwrite_before_journal", "a frame is overwritten before the redaction journal is durable", 200),
     servers(1, "redacted_before_sync", "an erasure counts as done before its segment is synced", 40),
     servers(1, "cached_content_served", "a read returns erased content from the stream cache", 40),

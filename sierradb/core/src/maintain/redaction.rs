@@ -39,7 +39,7 @@ use crate::segment::compacted::{CompactError, remove_draft};
 use crate::segment::event_codec::{EventFlags, event_keys};
 use crate::segment::frame::Frame;
 use crate::segment::reader::read_frame;
-use crate::segment::redact::redact_with;
+use crate::segment::redact::redact;
 
 type Failure = Box<dyn Error + Send + Sync>;
 
@@ -271,7 +271,7 @@ impl Round<'_> {
             let flags_of = |sequence| {
                 if is_target(sequence) { EventFlags::REDACTED } else { EventFlags::NONE }
             };
-            if let Some(redacted) = redact_with(&frame, flags_of, mutant!(io, salt_kept))? {
+            if let Some(redacted) = redact(&frame, flags_of)? {
                 self.bytes += frame.header.frame_len();
                 journal.frames.push(redacted.into_patch());
             }

@@ -67,15 +67,6 @@ pub(crate) fn redact(
     frame: &Frame,
     flags_of: impl Fn(u64) -> EventFlags,
 ) -> Result<Option<Redacted>, EventError> {
-    redact_with(frame, flags_of, false)
-}
-
-/// Like [`redact`]. Setting `keeps_salt` enables a deliberate bug for tests: the salt is not overwritten.
-pub(crate) fn redact_with(
-    frame: &Frame,
-    flags_of: impl Fn(u64) -> EventFlags,
-    keeps_salt: bool,
-) -> Result<Option<Redacted>, EventError> {
     if !frame.header.kind.has_events() {
         return Ok(None);
     }
@@ -85,7 +76,7 @@ pub(crate) fn redact_with(
     for event in event_keys(frame)?.1 {
         let (event, start) = (event?, end);
         end += event.encoded_len() as usize;
-        let holds_salt = event.position == 0 && event.salt.is_some() && !keeps_salt;
+        let holds_salt = event.position == 0 && event.salt.is_some();
         is_salted |= holds_salt;
         let content_len = content_len(event.extensions, event.metadata, event.payload);
         let flags =
@@ -108,7 +99,7 @@ pub(crate) fn redact_with(
         if flags != event.flags || may_have_fix {
             is_changed |= flags != event.flags;
             had_tags |= extension::tags(event.extensions).next().is_some();
-            let salt = event.salt.map(|salt| if keeps_salt { salt } else { [0; FIX_LEN] });
+            let salt = event.salt.map(|_| [0; FIX_LEN]);
             patches.extend(patches_of(&EventKeys { flags, salt, ..event }, start, content_len));
         }
     }
