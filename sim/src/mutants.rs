@@ -205,14 +205,16 @@ pub struct Verdict {
     /// The number of seeds needed to catch the bug, and the failure signature. `None` if the bug was not caught within
     /// `budget_seeds`.
     pub killed: Option<(u64, String)>,
+    /// A seed that fails without the bug too, and its failure signature. Such a seed ends the search.
+    pub unrelated: Option<(u64, String)>,
 }
 
 /// Runs seeds for each deliberate bug in `only` (all bugs if it is empty), until the bug is caught or its seed budget
 /// is spent.
-pub fn score(only: &[String], first_seed: u64, jobs: usize) -> Vec<Verdict> {
+pub fn score(only: &[String], first_seed: u64, jobs: usize) -> impl Iterator<Item = Verdict> {
     let is_wanted =
         |mutant: &Mutant| only.is_empty() || only.iter().any(|name| name == mutant.name);
-    all().filter(is_wanted).map(|mutant| judge(mutant, first_seed, jobs)).collect()
+    all().filter(is_wanted).map(move |mutant| judge(mutant, first_seed, jobs))
 }
 
 fn judge(mutant: Mutant, first_seed: u64, jobs: usize) -> Verdict {
@@ -228,8 +230,14 @@ fn judge(mutant: Mutant, first_seed: u64, jobs: usize) -> Verdict {
     let summary = run(&campaign, &|| true);
     // Rerun each failing seed without the deliberate bug, and count the bug as caught only if the seed then passes.
     let control = Campaign { mutants: BTreeSet::new(), ..campaign };
-    let mut failures = summary.failures.into_iter();
-    let first = failures.find(|failure| control.run_seed(failure.seed).result.is_ok());
-    let killed = first.map(|failure| (failure.seed - first_seed + 1, failure.violation.signature));
-    Verdict { mutant, killed }
+    let (mut killed, mut unrelated) = (None, None);
+    for failure in summary.failures {
+        match control.run_seed(failure.seed).result {
+            Ok(_) => {
+                killed.get_or_insert((failure.seed - first_seed + 1, failure.violation.signature))
+            }
+            Err(violation) => unrelated.get_or_insert((failure.seed, violation.signature)),
+        };
+    }
+    Verdict { mutant, killed, unrelated }
 }

@@ -27,9 +27,8 @@ pub(super) fn run(args: &MutantArgs) -> Result<u8, Wrong> {
         let how = "this build has no deliberate bugs; run `cargo ci mutants` instead";
         return Err(Wrong::Usage(how.to_owned()));
     }
-    let verdicts = score(&args.only, args.first_seed, args.jobs.max(1));
-    let (mut survivors, mut unexplained) = (0, 0);
-    for verdict in &verdicts {
+    let (mut verdicts, mut survivors, mut has_failed) = (Vec::new(), 0, false);
+    for verdict in score(&args.only, args.first_seed, args.jobs.max(1)) {
         let (name, breaks) = (verdict.mutant.name, verdict.mutant.breaks);
         let lane = verdict.mutant.lane;
         match &verdict.killed {
@@ -41,18 +40,25 @@ pub(super) fn run(args: &MutantArgs) -> Result<u8, Wrong> {
             None => {
                 survivors += 1;
                 let is_explained = HARD_TO_SEE.iter().any(|(known, _)| *known == name);
-                unexplained += u8::from(!is_explained);
+                has_failed |= !is_explained;
                 let budget = verdict.mutant.budget_seeds;
                 let verdict = if is_explained { "HARD    " } else { "SURVIVED" };
                 say(&format!("{verdict} {name:<27} {breaks:<81} {lane:<10} {budget} seeds"));
             }
         }
+        if let Some((seed, signature)) = &verdict.unrelated {
+            has_failed = true;
+            say(&format!(
+                "FAIL     {name}: the search ended at seed {seed:#x}, which fails without this bug too ({signature})"
+            ));
+        }
+        verdicts.push(verdict);
     }
     say(&format!("mutants  {} of {} killed", verdicts.len() - survivors, verdicts.len()));
     if args.write {
         keep_results(|results| results.judged(&verdicts))?;
     }
-    Ok(unexplained.min(1))
+    Ok(has_failed.into())
 }
 
 /// Applies `change` to the results file in the repository.

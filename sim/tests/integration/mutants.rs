@@ -84,7 +84,7 @@ fn every_guarantee_has_a_checker_that_caught_at_least_one_deliberate_bug() {
 #[cfg(feature = "mutants")]
 #[test]
 fn every_deliberate_bug_is_caught_within_its_seed_budget() {
-    let verdicts = sim::mutants::score(&[], 0, 2);
+    let verdicts: Vec<_> = sim::mutants::score(&[], 0, 2).collect();
     let is_known = |name: &str| HARD_TO_SEE.iter().any(|(hard, _)| *hard == name);
     let survivors = verdicts.iter().filter(|it| it.killed.is_none()).map(|it| it.mutant.name);
     let surprising: Vec<&str> = survivors.filter(|name| !is_known(name)).collect();
