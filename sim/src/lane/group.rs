@@ -18,7 +18,8 @@ use self::checks::{check_end, check_marks};
 use self::sizes::Sizes;
 use super::replica::{self, Insight, ReplicaSpec, Seat};
 use crate::campaign::{Outcome, Tally};
-use crate::nemesis::replicas::{alone_then_down, play, rotten_play, unreadable};
+use crate::nemesis::act::{Act, Parted, Scheduled};
+use crate::nemesis::replicas::{PLAY_MS, alone_then_down, play, rotten_play, unreadable};
 use crate::oracle::members::Members;
 use crate::oracle::quorum::{Bookmarks, Logs, frames_of};
 use crate::reader::segment_name;
@@ -190,6 +191,20 @@ pub fn spec(seed: u64) -> ReplicaSpec {
     };
     if draw.chance(1, 2) {
         spec.nemesis.clear(); // run the scenario without other faults
+    }
+    // A delay of entries seldom ends at the right moment for a retry, so that scenario is repeated.
+    if acts
+        .iter()
+        .all(|it| matches!(it.act, Act::Cast | Act::Part { how: Parted::LateEntries, .. }))
+    {
+        for round in 1..5 {
+            let later = |it: &Scheduled| Scheduled {
+                at_ms: it.at_ms + round * PLAY_MS,
+                act: it.act.clone(),
+            };
+            spec.nemesis.extend(acts.iter().map(later));
+            spec.faults_ms += PLAY_MS;
+        }
     }
     spec.nemesis.extend(acts);
     spec.nemesis.sort_by_key(|it| it.at_ms);

@@ -191,8 +191,8 @@ pub enum Moment {
     Sync(u64),
     /// During the nth sync from now of a segment that has unsynced data, so that the data may be only partly persisted.
     TornSync(u64),
-    /// When the named code location is reached for the nth time. The name must be in [`CRASH_MARKS`], [`REMOVAL_MARKS`]
-    /// or [`REPLICA_MARKS`].
+    /// When the named code location is reached for the nth time. The name must be in [`CRASH_MARKS`],
+    /// [`REMOVAL_MARKS`], [`REPLICA_MARKS`] or [`MEMBERSHIP_MARKS`].
     Mark(String, u64),
     /// A given number of disk operations after reaching a coverage mark (instrumented code location). The mark is
     /// selected by `group`, not by name.
@@ -272,6 +272,15 @@ pub const REMOVAL_MARKS: [&str; 6] = [
 /// Names of the instrumented code locations in replication at which the simulator may crash a cluster node.
 pub const REPLICA_MARKS: [&str; 3] =
     ["replica.voted", "replica.damage_cleared", "replica.cut_written_over"];
+
+/// Names of the instrumented code locations at which a crash would interrupt a membership change.
+pub const MEMBERSHIP_MARKS: [&str; 5] = [
+    "replica.change_noted",
+    "replica.change_noted",
+    "replica.change_applied",
+    "replica.added",
+    "replica.being_deleted",
+];
 
 impl Act {
     /// Returns the name used in reports.

@@ -5,7 +5,9 @@ use std::time::Duration;
 use sierradb_io::DiskOp;
 use sierradb_io::sim::{CrashKind, CrashPoint, Fault, OpFault, SimHost, Target};
 
-use super::act::{Act, CRASH_MARKS, Failing, Moment, REMOVAL_MARKS, REPLICA_MARKS};
+use super::act::{
+    Act, CRASH_MARKS, Failing, MEMBERSHIP_MARKS, Moment, REMOVAL_MARKS, REPLICA_MARKS,
+};
 
 /// Free bytes that remain on a filled disk.
 const FULL_BYTES: u64 = 4_096;
@@ -73,6 +75,7 @@ fn crash_point(moment: &Moment) -> Option<CrashPoint> {
                 .into_iter()
                 .chain(REPLICA_MARKS)
                 .chain(REMOVAL_MARKS)
+                .chain(MEMBERSHIP_MARKS)
                 .find(|known| known == name)?;
             CrashPoint::Mark(known, (*nth).max(1))
         }

@@ -7,17 +7,8 @@ use sierradb_io::{NodeId, Prng};
 use crate::lane::group::sizes::Sizes;
 use crate::lane::replica::ReplicaSpec;
 use crate::link::queue::Weather;
-use crate::nemesis::act::{Act, Moment, Scheduled};
+use crate::nemesis::act::{Act, MEMBERSHIP_MARKS, Moment, Scheduled};
 use crate::nemesis::replicas::{play, rotten_play};
-
-/// Names of the instrumented code locations at which a crash would interrupt a membership change.
-const DELICATE: [&str; 5] = [
-    "replica.change_noted",
-    "replica.change_noted",
-    "replica.change_applied",
-    "replica.added",
-    "replica.being_deleted",
-];
 
 /// The delay before an unreachable node's replicas are reassigned, in simulations that enable automatic replacement.
 const SOON: Duration = Duration::from_secs(3);
@@ -128,7 +119,7 @@ impl Story {
             });
         }
         for _ in 0..draw.below(5) {
-            let name = draw.pick(&DELICATE).copied().unwrap_or_default().to_owned();
+            let name = draw.pick(&MEMBERSHIP_MARKS).copied().unwrap_or_default().to_owned();
             let act = Act::Crash {
                 node: u8::try_from(draw.below(machines.into())).unwrap_or(0),
                 point: Moment::Mark(name, draw.between(1, 4)),
