@@ -8,7 +8,10 @@ use serde_json::{Value as Json, json};
 use sierradb_protocol::command::table::COMMANDS;
 use sierradb_protocol::command::{Argument, ArgumentKind, Spec};
 
-const SETTINGS: [(&str, &str); 6] = [
+const SETTINGS: [(&str, &str); 9] = [
+    ("cache.filter_bytes", "33554432"),
+    ("cache.stream_bytes", "100663296"),
+    ("network.max_request_bytes", "50000000"),
     ("bucket.count", "2"),
     ("partition.count", "4"),
     ("network.max_clients", "5"),

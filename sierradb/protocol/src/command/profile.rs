@@ -224,7 +224,8 @@ impl<'a> Profile<'a> {
             | Command::Latency(Latency::Reset(_))
             | Command::SlowLog(SlowLog::Reset) => Self { is_audited: true, ..INDEPENDENT },
             Command::Acl(_) | Command::Config(_) | Command::ECluster(_) => EXCLUSIVE,
-            Command::Info(_) | Command::Memory(_) | Command::DbSize | Command::Role => EXCLUSIVE,
+            Command::Memory(Memory::Stats | Memory::Help) => EXCLUSIVE,
+            Command::Info(_) | Command::DbSize | Command::Role => EXCLUSIVE,
             Command::Module(_) | Command::Cluster(_) | Command::ReadOnly | Command::ReadWrite => {
                 EXCLUSIVE
             }

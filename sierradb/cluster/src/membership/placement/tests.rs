@@ -116,3 +116,24 @@ fn adding_a_node_moves_at_most_150_percent_of_its_even_share_of_replicas() {
 fn the_placement_score_matches_a_pinned_value() {
     assert_eq!(score(Uuid::from_u128(1), 2), 16_020_098_426_777_796_798);
 }
+
+/// Each founder computes this placement itself, so all releases must agree on it.
+#[test]
+fn the_initial_placement_matches_a_pinned_value() {
+    let charter = crate::membership::table::Charter {
+        cluster: Uuid::from_u64_pair(7, 7),
+        identity: Uuid::nil(),
+        founders: 5,
+        factor: 3,
+        partition_count: 16,
+        bucket_count: 16,
+        segment_size_bytes: 0,
+        max_transaction_bytes: 0,
+    };
+    let holders = charter.first_holders();
+    let digits = holders.iter().map(|nodes| nodes.iter().map(|it| it.0.to_string()).collect());
+    assert_eq!(
+        digits.collect::<Vec<String>>().join(" "),
+        "245 134 235 123 134 125 125 234 125 124 145 235 145 235 135 123"
+    );
+}

@@ -2,9 +2,14 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use sierradb_io::DiskOp;
+use sierradb_io::sim::{Fault, OpFault, Target};
 
 use crate::kill::rot::copy;
 use crate::process::{Outcome, Process, SERVE, TestDir, command, run, until};
+use crate::simulated::simulate;
 use crate::wire::harness::connected;
 
 #[test]
@@ -35,6 +40,18 @@ fn server_stops_writing_when_its_data_files_are_replaced() {
             if path.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) }.unwrap();
         }
         copy(&backup, dir);
+    });
+}
+
+#[test]
+fn appends_fail_within_two_seconds_after_the_directory_is_replaced() {
+    const ESTALE: i32 = 116;
+    simulate("", async |server, mut client| {
+        let fault = OpFault::Errno(ESTALE);
+        server.host.inject(Fault::On { op: DiskOp::Space, target: Target::Any, after: 0, fault });
+        server.io.sleep(Duration::from_secs(2)).await;
+        let reply = format!("{:?}", client.call("EAPPEND s E").await);
+        assert!(reply.contains("was moved, removed or replaced"), "{reply}");
     });
 }
 

@@ -6,6 +6,8 @@ use std::process::{Command, Output, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use serde_json::{Value as Json, json};
+use sierradb_io::DiskOp;
+use sierradb_io::sim::{Fault, OpFault, Target};
 use sierradb_protocol::Value;
 
 use crate::kill::rot::flip_bit;
@@ -272,10 +274,13 @@ fn import_does_not_retry_an_unreadable_file_or_an_unreachable_server() {
     let absent = tool(&server, Path::new("/"), &["import", "-"]);
     server.stop();
     run(absent, "{}").exits(3).reports("failed to connect to 127.0.0.1");
-    simulate("", async |server, _| {
+    simulate("", async |server, client| {
         server.host.put_file("/a.jsonl", b"{}");
-        for line in ["import / --server 127.0.0.1:7", "import /a.jsonl --server 127.0.0.1:7"] {
-            assert_eq!(server.within(1_000, server.run(line)).await, 3);
+        let target = Target::Path("/a.jsonl".into());
+        server.host.inject(Fault::On { op: DiskOp::Read, target, after: 0, fault: OpFault::Eio });
+        for port in [client.stream.peer_addr().port(), 7] {
+            let line = format!("import /a.jsonl --server 127.0.0.1:{port}");
+            assert_eq!(server.within(1_000, server.run(&line)).await, 3);
         }
     });
 }

@@ -13,6 +13,7 @@ use super::lifecycle::{MIN_FREE_BYTES, SEGMENT_BYTES};
 use super::traffic::{Append, any_stream};
 use super::{CONTROL, PORT, Sandbox, settle};
 use crate::roles::monitor::compare::{ensure, error_code, field, number, pick, same, violation};
+use crate::roles::monitor::figures::Figures;
 use crate::roles::monitor::http::{self, HTTP_PORT, Message};
 use crate::roles::monitor::tools::{self, Exit, FAILED, Readiness};
 use crate::violation::{Checked, Violation};
@@ -150,13 +151,33 @@ impl Sandbox {
         stream: &'static str,
         codes: &[&str],
     ) -> Checked {
+        let before = self.info("all").await?;
         let append = self.draw_append(draw, stream, 100);
         let pending = self.send_append(CONTROL, &append).await?;
         let reply = self.finish(pending).await?;
         let is_refused = error_code(&reply).is_some_and(|code| codes.contains(&code));
         ensure(is_refused, "sandbox/append", || {
             format!("an append got {reply}; expected {codes:?}")
-        })
+        })?;
+        self.check_errors_counted(&before, error_code(&reply).as_slice()).await
+    }
+
+    /// Checks that `INFO` has counted one failed call for each of `codes` since `before`.
+    async fn check_errors_counted(&mut self, before: &Figures, codes: &[&str]) -> Checked {
+        let after = self.info("all").await?;
+        // The last field is `count` in `errorstats`, and `failed_calls` in `commandstats`.
+        let sum = |info: &Figures, prefix: &str| -> usize {
+            let last_field = |line: &str| line.rsplit('=').next()?.parse::<usize>().ok();
+            info.below(prefix).into_values().filter_map(last_field).sum()
+        };
+        let check = |prefix: &str, added: usize| {
+            same("sandbox/errors", prefix, sum(&after, prefix), sum(before, prefix) + added)
+        };
+        for code in codes {
+            let added = codes.iter().filter(|it| *it == code).count();
+            check(&format!("errorstats.errorstat_{code}"), added)?;
+        }
+        check("commandstats.", codes.len())
     }
 
     /// Checks that the journal, `INFO`, metrics and readiness probes all report that `buckets` refuse appends. Returns
@@ -220,6 +241,7 @@ impl Sandbox {
     /// append still waiting for a buffer slot must get `TRYAGAIN`.
     pub(super) async fn stall_disk(&mut self, draw: &mut Prng) -> Checked {
         let (other, stream) = (self.any_connection(draw).await?, any_stream(draw));
+        let before = self.info("all").await?;
         self.fault_next(DiskOp::Sync, OpFault::Stall(Duration::from_millis(STALL_MS)));
         let first = Append::unconditional(draw, stream);
         let in_flight = self.send_append(CONTROL, &first).await?;
@@ -234,19 +256,19 @@ impl Sandbox {
         }
         let second = self.send_append(other, &Append::unconditional(draw, stream)).await?;
         let has_slot = self.setup.number("replication.buffer_size") > 1;
-        let waiting =
-            [(in_flight, "TIMEOUT"), (second, if has_slot { "TIMEOUT" } else { "TRYAGAIN" })];
+        let codes = ["TIMEOUT", if has_slot { "TIMEOUT" } else { "TRYAGAIN" }];
         self.pump().await?;
         self.advance(self.setup.number("replication.buffer_timeout_ms") * MILLI - 1).await?;
         for id in [CONTROL, other] {
             same("sandbox/deadline", "an early reply", self.connection(id).replies.front(), None)?;
         }
         self.advance(EXPIRY_US).await?;
-        for (pending, code) in waiting {
+        for (pending, code) in [in_flight, second].into_iter().zip(codes) {
             let reply = self.finish(pending).await?;
             same("sandbox/deadline", &reply.to_string(), error_code(&reply), Some(code))?;
         }
         sleep_ms(STALL_MS).await;
+        self.check_errors_counted(&before, &codes).await?;
         self.restart(draw).await
     }
 
