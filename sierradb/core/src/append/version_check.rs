@@ -2,6 +2,7 @@
 //!
 //! A rejection must not reveal an entry that may still be lost. A conflict with committed events is therefore reported
 //! immediately, with the committed version. A conflict that depends on in-flight entries is held until they commit.
+//! A cluster leader holds both kinds, because its committed version may be stale: it passes a `committed_next` of 0.
 
 use sierradb_protocol::{CurrentVersion, ExpectedVersion};
 
