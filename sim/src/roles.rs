@@ -150,14 +150,15 @@ macro_rules! roles {
 }
 
 roles! {
+    // This role comes first, because it may extend the fault phase, over which the other roles spread their steps.
+    /// An application that needs appends to succeed while a majority is up.
+    Service in service,
     /// An application that sends every command of the command table.
     Commands in commands,
     /// An administrator who changes users, and the clients that log in as them.
     Users in users,
     /// An operator who adds, drains, removes and replaces nodes.
     Members in members,
-    /// An application that needs appends to succeed while a majority is up.
-    Service in service,
     /// An operator who backs up and restores.
     Backup in backup,
     /// An operator who verifies, repairs, exports and recovers data directories.

@@ -11,7 +11,7 @@ use crate::roles::{self, RoleKind};
 use crate::spec::{Machine, RESERVE_BYTES, RunSpec, Settings};
 use crate::workload::draw;
 
-/// Duration of the fault phase.
+/// The time during which the recipes inject faults. A role may extend the fault phase for its own faults.
 const FAULTS_MS: u64 = 12_000;
 
 /// Choices for the initial number of servers. Repeated values are picked more often.
@@ -94,7 +94,7 @@ impl RunSpec {
             spec.settings.tick_ms = 10;
         }
         let scene = Scene {
-            faults_ms: spec.settings.faults_ms,
+            faults_ms: FAULTS_MS,
             nodes: spec.machines(),
             clients: u8::try_from(spec.clients.len() + spec.roles.len()).unwrap_or(u8::MAX),
         };

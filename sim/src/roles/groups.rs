@@ -78,15 +78,16 @@ pub(super) fn draw(draw: &mut Prng, spec: &mut RunSpec) -> Vec<Script<Step>> {
     (0..actors).map(|_| script(draw, faults_ms, std::mem::take(&mut visits))).collect()
 }
 
-/// Schedules a node to be paused and isolated, so that it resumes as a deposed leader. Returns `Visit` actions that
+/// Schedules a node to be isolated and then paused, so that it resumes as a deposed leader. Returns `Visit` actions that
 /// read from the node just before and after the pause.
 fn depose(draw: &mut Prng, spec: &mut RunSpec) -> Vec<(u64, Action)> {
     let node = u8::try_from(draw.below(spec.settings.nodes.into())).unwrap_or(0);
-    let at_ms = draw.between(3_000, 5_000);
+    let at_ms = draw.between(3_000, 6_000);
     let part = |peer| Act::Part { node, peer, how: Parted::Both, for_ms: PAUSE_MS + 1_000 };
-    let acts = (0..spec.settings.nodes).map(part).chain([Act::Pause { node, for_ms: PAUSE_MS }]);
-    spec.nemesis.extend(acts.map(|act| Scheduled { at_ms, act }));
-    [at_ms - 300, at_ms + PAUSE_MS, at_ms + PAUSE_MS + 200]
+    let parts = (0..spec.settings.nodes).map(part);
+    spec.nemesis.extend(parts.map(|act| Scheduled { at_ms: at_ms - 200, act }));
+    spec.nemesis.push(Scheduled { at_ms, act: Act::Pause { node, for_ms: PAUSE_MS } });
+    [at_ms - pick(draw, &[500, 180]), at_ms + PAUSE_MS, at_ms + PAUSE_MS + 200]
         .map(|ms| (ms, Action::Visit(node)))
         .into()
 }

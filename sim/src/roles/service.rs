@@ -1,7 +1,7 @@
 //! A client that checks that appends stay available during faults.
 //!
 //! While a majority of a bucket's voters is up, free of faults and connected, an append through one of them must succeed within
-//! [`BOUND_MS`]. So that this is tested often, the role keeps one node faulty for almost the whole run.
+//! [`BOUND_MS`]. So that this is tested often, the role keeps one node faulty for longer than that.
 
 use serde::{Deserialize, Serialize};
 use sierradb_io::Prng;
@@ -39,10 +39,15 @@ pub struct Step {
 }
 
 pub(super) fn draw(draw: &mut Prng, spec: &mut RunSpec) -> Vec<Script<Step>> {
-    let faults_ms = spec.settings.faults_ms;
     if spec.settings.nodes > 2 && draw.chance(3, 4) {
         let node = u8::try_from(draw.below(spec.settings.nodes.into())).unwrap_or(0);
-        let (at_ms, for_ms) = (draw.between(2_000, 3_000), faults_ms);
+        let (mut at_ms, for_ms) = (draw.between(2_000, 3_000), spec.settings.faults_ms);
+        // The other faults seldom leave a majority healthy for `BOUND_MS`, and an early fault often hits a cluster that
+        // has not started yet. So some runs are extended, and have this fault after the others.
+        if draw.chance(1, 2) {
+            at_ms += spec.settings.faults_ms;
+            spec.settings.faults_ms = at_ms + for_ms;
+        }
         let isolate =
             |how| (0..spec.machines()).map(move |peer| Act::Part { node, peer, how, for_ms });
         let acts = match draw.below(8) {
@@ -59,7 +64,7 @@ pub(super) fn draw(draw: &mut Prng, spec: &mut RunSpec) -> Vec<Script<Step>> {
     }
     let step =
         |at_ms| Timed { at_ms, step: Step { key: u32::try_from(draw.below(8)).unwrap_or(0) } };
-    vec![(0..faults_ms).step_by(400).map(step).collect()]
+    vec![(0..spec.settings.faults_ms).step_by(400).map(step).collect()]
 }
 
 pub(super) async fn play(seat: &Seat, script: &[Timed<Step>]) -> Checked {

@@ -108,6 +108,8 @@ pub struct Fleet {
     pub factor: Cell<u8>,
     /// When the last network fault between two machines ends, keyed by `(lower, higher)` machine number.
     pub(super) parted_until_ms: RefCell<BTreeMap<(usize, usize), u64>>,
+    /// When each active two-way partition began, with the same keys.
+    pub(super) parted_since_ms: RefCell<BTreeMap<(usize, usize), u64>>,
     /// When the last network fault of each client or role ends, keyed by client number.
     pub(super) cut_until_ms: RefCell<BTreeMap<usize, u64>>,
     /// When the last membership change was seen to be complete. It is `u64::MAX` during a change, and 0 before the first.
@@ -197,6 +199,7 @@ impl Fleet {
             factor: Cell::new(spec.settings.factor.min(spec.settings.nodes)),
             spec,
             parted_until_ms: RefCell::default(),
+            parted_since_ms: RefCell::default(),
             cut_until_ms: RefCell::default(),
             settled_ms: Cell::new(0),
             turn: Mutex::new(()),
@@ -250,6 +253,14 @@ impl Fleet {
     /// Returns when the last network fault between two machines ends. That time may be in the future.
     pub fn parted_until_ms(&self, one: usize, other: usize) -> u64 {
         self.parted_until_ms.borrow().get(&(one.min(other), one.max(other))).copied().unwrap_or(0)
+    }
+
+    /// Returns whether `machine` has been partitioned from all other machines since before `since_ms`.
+    pub fn is_isolated(&self, machine: usize, since_ms: u64) -> bool {
+        let parted = self.parted_since_ms.borrow();
+        (0..self.machines.len()).filter(|peer| *peer != machine).all(|peer| {
+            parted.get(&(machine.min(peer), machine.max(peer))).is_some_and(|it| *it < since_ms)
+        })
     }
 
     /// Returns when the last network fault of `client` ends. That time may be in the future.

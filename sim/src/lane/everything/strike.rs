@@ -77,8 +77,7 @@ impl Nemesis {
             Act::Fail { how: Failing::SlowSync, .. } => {}
             Act::Fail { .. } => machine.faulty_until_ms.set(u64::MAX),
             Act::Part { peer, .. } => {
-                let peer = usize::from(*peer) % self.nodes.max(1);
-                let link = (node.number.min(peer), node.number.max(peer));
+                let link = self.link(node, *peer);
                 extend(fleet.parted_until_ms.borrow_mut().entry(link).or_default());
             }
             Act::Cut { client, .. } | Act::Hold { client, .. } => {
@@ -128,6 +127,7 @@ impl Nemesis {
             }
             Ends::Hold(_, client) => sim.release(name, self.client(client)),
             Ends::Part(_, peer, how) => {
+                stage.fleet.parted_since_ms.borrow_mut().remove(&self.link(node, peer));
                 let peer = peer_name(nodes.len(), peer);
                 match how {
                     Parted::Both => sim.repair(name, peer),
@@ -143,6 +143,12 @@ impl Nemesis {
                 *stage.world.is_full.borrow_mut() = false;
             }
         }
+    }
+
+    /// Returns the `Fleet`'s key for the link between two machines.
+    fn link(&self, node: &Node, peer: u8) -> (usize, usize) {
+        let peer = usize::from(peer) % self.nodes.max(1);
+        (node.number.min(peer), node.number.max(peer))
     }
 
     fn client(&self, number: u8) -> &str {
@@ -228,7 +234,14 @@ impl Nemesis {
             Act::Part { node: number, peer, how, .. } if self.may_part(*number, *peer) => {
                 let other = peer_name(self.nodes, *peer);
                 match how {
-                    Parted::Both => sim.partition(name, other),
+                    Parted::Both => {
+                        stage
+                            .fleet
+                            .parted_since_ms
+                            .borrow_mut()
+                            .insert(self.link(node, *peer), now_ms);
+                        sim.partition(name, other)
+                    }
                     Parted::OneWay => sim.partition_oneway(name, other),
                     Parted::Held
                     | Parted::LateRequests

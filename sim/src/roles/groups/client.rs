@@ -6,8 +6,9 @@ use sierradb_protocol::{ErrorCode, Value};
 
 use super::group::Group;
 use crate::oracle::group::Batch;
-use crate::roles::{Link, Seat};
+use crate::roles::{Link, Role, Seat};
 use crate::violation::{Checked, Violation, require};
+use crate::workload::stage::now_ms;
 
 /// A reply, or `None` if the outcome of the request is unknown.
 pub(super) type Outcome = Result<Option<Value>, Violation>;
@@ -87,12 +88,30 @@ impl<'a> Client<'a> {
         self.era == self.seat.stage.era() && self.link.as_ref().is_some_and(Link::is_open)
     }
 
+    /// Returns whether `machine` has certainly reached no majority of any bucket since `since_ms`.
+    fn lacks_majority(&self, machine: usize, since_ms: u64) -> bool {
+        let spec = self.seat.spec();
+        // A restore or a membership change can leave a bucket with one voter, which is a majority on its own.
+        spec.settings.factor.min(spec.settings.nodes) > 1
+            && self.era == 0
+            && !spec.roles.iter().any(|role| matches!(role, Role::Members(_)))
+            && self.seat.fleet().is_isolated(machine, since_ms)
+    }
+
     /// Sends a subcommand of `EGROUP` for the group.
     pub(super) async fn ask(&mut self, subcommand: &str, arguments: &str) -> Outcome {
         let line = format!("EGROUP {subcommand} {} {arguments}", self.group.name.borrow());
         let is_connected = self.is_connected();
         let Some(link) = self.link.as_mut().filter(|_| is_connected) else { return Ok(None) };
+        let (machine, sent_ms) = (link.machine, now_ms());
         let reply = link.ask_line(line.trim_end()).await;
+        if matches!(subcommand, "READ" | "ACK" | "RELEASE" | "PARK")
+            && matches!(reply, Some(Value::Map(_) | Value::Simple(_)))
+        {
+            require(!self.lacks_majority(machine, sent_ms), "group", "unconfirmed", || {
+                format!("{line} succeeded on a node that could reach no other node")
+            })?;
+        }
         let Some(Value::Error { code, text }) = &reply else { return Ok(reply) };
         match code {
             ErrorCode::ReadErr => self.seat.stage.world.read_failed(None, text)?,
