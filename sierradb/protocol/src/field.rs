@@ -76,6 +76,12 @@ impl EventField {
         Self::ALL.iter().copied().find(|field| field.name().as_bytes() == name)
     }
 
+    /// Returns whether every event map has this field. The other fields are omitted if the event lacks them.
+    pub(crate) const fn is_always_present(self) -> bool {
+        // The fields up to the payload are those of the original event map, to which no required field may be added.
+        self as u16 <= Self::Payload as u16
+    }
+
     const fn bit(self) -> u16 {
         1 << (self as u16)
     }

@@ -73,7 +73,9 @@ pub trait Sink {
     /// Writes an event as a map of all its fields, omitting `tags` if there are none. An encoder may override this to
     /// produce the same output faster.
     fn event_map(&mut self, event: &EventFields<'_>, tags: &[&[u8]]) {
-        let is_present = |field: &&EventField| **field != EventField::Tags || !tags.is_empty();
+        let is_present = |field: &&EventField| {
+            field.is_always_present() || (**field == EventField::Tags && !tags.is_empty())
+        };
         let fields = EventField::ALL.iter().filter(is_present);
         self.map(fields.clone().count());
         for &field in fields {

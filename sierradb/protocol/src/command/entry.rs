@@ -154,6 +154,13 @@ mod tests {
     }
 
     #[test]
+    fn no_new_command_claims_a_release_whose_commands_stored_acl_rules_grant() {
+        let released = Entry::all().filter(|it| STABLE_CATEGORY_RELEASES.contains(&it.spec.since));
+        // This is the length of `COMMAND LIST` in 0.6.0, so it never changes.
+        assert_eq!(released.count(), 141, "set `since` of the new command to the next release");
+    }
+
+    #[test]
     fn acl_categories_for_applications_exclude_admin_commands() {
         let of =
             |name: &str| Entry::find(name.as_bytes()).unwrap().categories().collect::<Vec<_>>();

@@ -10,6 +10,9 @@
 //! - Parsing has no side effects, and checks only the request itself. The server checks everything that depends on its state,
 //!   such as whether a partition exists.
 
+// Clients must be able to name the type of every command.
+#![deny(unnameable_types)]
+
 mod acl;
 mod acl_tools;
 mod arguments;

@@ -60,7 +60,7 @@ impl EventFields<'_> {
     /// Writes the event map of an erased event, whose payload and metadata are empty.
     #[cold]
     pub fn write_erased<S: Sink + ?Sized>(&self, sink: &mut S) {
-        let fields = EventField::ALL.iter().filter(|field| **field != EventField::Tags);
+        let fields = EventField::ALL.iter().filter(|field| field.is_always_present());
         sink.map(fields.clone().count() + 1);
         for &field in fields {
             sink.word(field.name());

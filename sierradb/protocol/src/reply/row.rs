@@ -74,6 +74,8 @@ impl EventRow {
         for field in fields.as_slice() {
             if *field == EventField::Tags {
                 row.tags = Some(tags_of(&map)?);
+            } else if !field.is_always_present() {
+                row.set(*field, map.find(field.name()).unwrap_or(&Value::Null))?;
             } else if *field != EventField::Payload || !is_erased(&map)? {
                 row.set(*field, map.get(field.name())?)?;
             }

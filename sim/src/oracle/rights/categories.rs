@@ -110,3 +110,25 @@ pub(super) fn grants(category: &str, name: &str) -> bool {
 fn is_listed(list: &str, name: &str) -> bool {
     list.split(' ').any(|listed| listed == name)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_command_is_listed_in_the_categories_that_the_command_table_gives_it() {
+        for (entry, category) in Entry::all().flat_map(|entry| CATEGORIES.map(|it| (entry, it))) {
+            // A command that requires a subcommand cannot be run or denied on its own.
+            if entry.spec.subcommands.is_empty() {
+                let name = entry.name();
+                let table =
+                    (entry.categories().any(|it| it == category), entry.is_granted_by(category));
+                assert_eq!(
+                    (contains(category, &name), grants(category, &name)),
+                    table,
+                    "{name} in @{category}"
+                );
+            }
+        }
+    }
+}

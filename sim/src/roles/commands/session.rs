@@ -110,6 +110,10 @@ impl Client<'_> {
             return self.queue(pending, &command, reply).map(|()| true);
         }
         let is_read = matches!(name, Some("ESCAN" | "EALL" | "EREAD" | "EPSUB"));
+        #[deny(
+            clippy::wildcard_enum_match_arm,
+            reason = "the reply of each new command needs a check"
+        )]
         match &command {
             AnyCommand::Base(
                 command @ (Command::Subscribe(_)
@@ -142,7 +146,10 @@ impl Client<'_> {
             AnyCommand::CheckedHello(it) => {
                 self.judge_hello(&it.hello, Some(it.database_id), reply)?
             }
-            _ => self.judge_unmodelled(pending, reply)?,
+            AnyCommand::AclDryRun(_) | AnyCommand::AclGenPass(_) => {
+                self.judge_unmodelled(pending, reply)?
+            }
+            _ => ensure(false, "unexpected", || "this command has no check".to_owned())?,
         }
         Ok(true)
     }

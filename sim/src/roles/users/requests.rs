@@ -22,7 +22,7 @@ pub(super) const PREFIXES: [&str; 7] = ["k", "k0", "k0-", "k0-s0", "k1-s", "rare
 
 /// The commands whose permissions depend on stream names. Commands with several streams or two forms are listed twice,
 /// so that they are picked more often.
-const STREAM_COMMANDS: &str = "EALL EALL EAPPEND EBACKUP EMAPPEND EMAPPEND EPSCAN EPSUB EREAD EREAD ESCAN ESCAN ESEEK ESINFO ESTREAMS \
+const STREAM_COMMANDS: &str = "EALL EALL EAPPEND EBACKUP EGROUP EMAPPEND EMAPPEND EPSCAN EPSUB EREAD EREAD ESCAN ESCAN ESEEK ESINFO ESTREAMS \
                                ESUB ESUB ESVER EWRITE MEMORY PSUBSCRIBE PSUBSCRIBE PUBSUB SUBSCRIBE SUBSCRIBE EERASE EERASURE ERETAIN ETRIM";
 
 /// Commands outside the `read` ACL category that have no side effects on the server or the connection.
@@ -127,4 +127,29 @@ pub(super) fn is_harmless(request: &[Bytes]) -> bool {
             || name.ends_with("|help")
             || HARMLESS.split(' ').any(|it| it == name)
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use sierradb_protocol::command::{Needs, Profile};
+
+    use super::*;
+    use crate::oracle::rights::needs::needs;
+
+    #[test]
+    fn every_command_with_stream_permissions_is_modelled_and_drawn_often() {
+        let draw = &mut Prng::new(0);
+        for entry in table::entries().flat_map(|entry| [entry; 20]) {
+            let request = entry.draw(draw, &mut Arguments);
+            let Ok(command) = AnyCommand::from_args(&request) else { continue };
+            if !matches!(Profile::of(&command).needs, Needs::Nothing) {
+                let name = entry.command.name;
+                assert!(needs(&request).unwrap().len() > 1, "add {request:?} to `stream_needs`");
+                assert!(
+                    STREAM_COMMANDS.split(' ').any(|it| it == name),
+                    "add {name} to `STREAM_COMMANDS`"
+                );
+            }
+        }
+    }
 }

@@ -274,7 +274,20 @@ impl Append {
     /// Returns whether the append must be sent as `EWRITE`. That is the case if an event has tags, or has an event name
     /// or stream id that `EAPPEND` or `EMAPPEND` would parse as an option keyword.
     pub(in crate::cli::tool) fn needs_write(&self) -> bool {
-        self.lines.iter().any(|Line { event, tags, .. }| {
+        self.lines.iter().any(|line| {
+            // All fields are listed, so that a new field which only `EWRITE` can carry is not dropped silently.
+            let Line {
+                event,
+                tags,
+                number: _,
+                partition_key: _,
+                transaction_id: _,
+                version: _,
+                has_made_id: _,
+                kind: _,
+                is_ordered: _,
+                position: _,
+            } = line;
             let is_option = |word: &&str| {
                 event.event_name.as_str() == *word
                     || self.lines.len() > 1 && event.stream_id.as_str().eq_ignore_ascii_case(word)
