@@ -67,6 +67,12 @@ pub(crate) enum Failure {
     /// Some clients failed their checks, which have already been printed.
     #[error("{count} clients failed their checks (listed above)")]
     Clients { count: usize },
+    /// The source has errors that no generated mutant explains.
+    #[error("failed to build the simulator; fix these errors first:\n{errors}")]
+    Build { errors: String },
+    /// Seeds failed in the shadow pass; each was printed.
+    #[error("{count} seeds fail without a mutant; run the commands on the FAIL lines above")]
+    Seeds { count: usize },
     /// The nightly search found problems, which its report lists.
     #[error("the nightly search found problems; see its report")]
     Night,

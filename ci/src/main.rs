@@ -21,6 +21,7 @@ mod error;
 mod fuzz;
 mod lint;
 mod llvm;
+mod mutate;
 mod nightly;
 mod shell;
 mod sim;
@@ -51,6 +52,8 @@ enum Stage {
     Sim(sim::Seeds),
     /// That the simulator catches every deliberate bug
     Mutants(sim::Mutants),
+    /// Measures how many generated bugs the simulator notices
+    Mutate(mutate::Options),
     /// The lines of core, cluster and server that the simulator reaches
     Coverage(coverage::Options),
     /// libFuzzer on the targets of `fuzz/`
@@ -91,6 +94,7 @@ fn run(stage: Stage) -> Result<(), Failure> {
         Stage::Tidy => tidy::run(&root),
         Stage::Sim(seeds) => sim::run(&root, &seeds),
         Stage::Mutants(mutants) => sim::mutants(&root, &mutants),
+        Stage::Mutate(options) => mutate::run(&root, &options),
         Stage::Coverage(options) => coverage::run(&root, &options),
         Stage::Fuzz(options) => fuzz::run(&root, &options),
         Stage::Nightly(options) => nightly::run(&root, &options),

@@ -41,7 +41,7 @@ pub(super) fn parse(lcov: &str, root: &Path) -> Files {
     for record in lcov.split("end_of_record") {
         let Some(path) = record.lines().find_map(|line| line.strip_prefix("SF:")) else { continue };
         let path = Path::new(path).strip_prefix(root).unwrap_or(Path::new(path));
-        if counts(path) {
+        if is_measured(path) {
             let lines = files.entry(path.to_string_lossy().into_owned()).or_default();
             for (number, is_reached) in record.lines().filter_map(parse_line) {
                 *lines.entry(number).or_default() |= is_reached;
@@ -56,7 +56,8 @@ fn parse_line(line: &str) -> Option<(usize, bool)> {
     Some((fields.next()?.parse().ok()?, fields.next()? != "0"))
 }
 
-fn counts(path: &Path) -> bool {
+/// Returns whether `path` is product code that the simulator can run.
+pub(crate) fn is_measured(path: &Path) -> bool {
     let is_in = |list: &[&str]| list.iter().any(|entry| path.starts_with(entry));
     is_in(&MEASURED) && !is_in(EXCLUDED)
 }
@@ -86,10 +87,10 @@ mod tests {
 
     #[test]
     fn coverage_exclusions_match_whole_path_components() {
-        assert!(!counts(Path::new("sierradb/server/src/cli/tool/ping.rs")));
-        assert!(!counts(Path::new("sierradb/server/src/serve/conn/tls.rs")));
-        assert!(counts(Path::new("sierradb/server/src/base/clients.rs")));
-        assert!(counts(Path::new("sierradb/server/src/serve/conn/task.rs")));
+        assert!(!is_measured(Path::new("sierradb/server/src/cli/tool/ping.rs")));
+        assert!(!is_measured(Path::new("sierradb/server/src/serve/conn/tls.rs")));
+        assert!(is_measured(Path::new("sierradb/server/src/base/clients.rs")));
+        assert!(is_measured(Path::new("sierradb/server/src/serve/conn/task.rs")));
     }
 
     #[test]

@@ -27,6 +27,10 @@ pub(crate) fn markdown(night: &Night) -> String {
     }
     let caught = night.bugs.iter().filter(|bug| bug.seeds.is_some()).count();
     text.push_str(&format!("\nDeliberate bugs: {caught} of {} caught.\n", night.bugs.len()));
+    text.push_str(&match &night.score {
+        Some(score) => format!("{score}The survivors are listed in `mutate.log`.\n"),
+        None => "\nThe measurement of generated mutants failed; see `mutate.log`.\n".to_owned(),
+    });
     text.push_str("\n| Fuzz target | Inputs | Edges reached | Finding |\n|---|--:|--:|---|\n");
     for target in &night.targets {
         let edges = target.coverage.last().map_or(0, |(_, edges)| *edges);

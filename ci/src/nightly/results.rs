@@ -11,6 +11,8 @@ pub(crate) struct Night {
     pub(crate) minutes: u64,
     pub(crate) lanes: Vec<Lane>,
     pub(crate) bugs: Vec<Bug>,
+    /// The scores of the generated mutants as Markdown, or `None` if their measurement failed.
+    pub(crate) score: Option<String>,
     pub(crate) targets: Vec<Target>,
     /// The failures from earlier nights, each with whether it still fails.
     pub(crate) earlier: Vec<(Failing, bool)>,
@@ -63,6 +65,7 @@ impl Night {
     /// Returns whether the search found no problems.
     pub(crate) fn is_clean(&self) -> bool {
         self.lanes.iter().all(|lane| lane.failing.is_empty() && lane.missed.is_empty())
+            && self.score.is_some()
             && !self.bugs.is_empty()
             && self.bugs.iter().all(|bug| bug.seeds.is_some())
             && self.targets.iter().all(|target| target.inputs > 0 && target.finding.is_none())
@@ -128,6 +131,12 @@ impl Bug {
     }
 }
 
+/// Returns the scores in the output of `cargo ci mutate`, unless that command failed.
+pub(crate) fn read_score(output: &str) -> Option<String> {
+    let (_, score) = output.split_once("\n## Score\n")?;
+    (!score.contains("FAILED:")).then(|| score.to_owned())
+}
+
 impl Target {
     /// Parses a libFuzzer log.
     pub(crate) fn read(name: &str, log: &str) -> Self {
@@ -162,12 +171,23 @@ mod tests {
     fn night_is_not_clean_if_the_deliberate_bugs_or_a_fuzzer_did_not_run() {
         let is_clean = |bugs, fuzzer| {
             let (bugs, targets) = (Bug::read_all(bugs), vec![Target::read("t", fuzzer)]);
-            Night { bugs, targets, ..Night::default() }.is_clean()
+            Night { bugs, targets, score: Some(String::new()), ..Night::default() }.is_clean()
         };
         let (killed, fuzzed) = ("killed x after 3 seeds", "stat::number_of_executed_units: 9");
         assert!(is_clean(killed, fuzzed));
         assert!(!is_clean("error: could not compile", fuzzed));
         assert!(!is_clean(killed, "error: could not compile"));
+    }
+
+    #[test]
+    fn night_is_not_clean_if_the_measurement_of_generated_mutants_failed() {
+        let is_clean = |output| {
+            let bugs = Bug::read_all("killed x after 3 seeds");
+            Night { bugs, score: read_score(output), ..Night::default() }.is_clean()
+        };
+        assert!(is_clean("\n## Score\n3 of 5"));
+        assert!(!is_clean("\n## Score\n3 of 5\nFAILED: 1 seeds fail without a mutant"));
+        assert!(!is_clean("FAILED: failed to build the simulator"));
     }
 
     #[test]

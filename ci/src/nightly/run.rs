@@ -1,6 +1,6 @@
 //! Runs the steps of the nightly search, each within its time budget.
 
-use super::results::{Bug, Failing, Lane, Night, Target};
+use super::results::{Bug, Failing, Lane, Night, Target, read_score};
 use super::{page, report};
 use crate::error::Failure;
 use crate::{fuzz, shell, sim};
@@ -15,6 +15,9 @@ const LANES: [(&str, u32); 4] =
 /// The minimum time budget of a nightly step. It applies when builds, or minimizing failing seeds, have used up the
 /// total time.
 const LEAST: Duration = Duration::from_secs(5);
+/// The number of generated mutants for each hour of the search, and its limit.
+const MUTANTS_PER_HOUR: u64 = 125;
+const MAX_MUTANTS: u64 = 500;
 /// The size of the seed range reserved for each day.
 const SEEDS_PER_DAY: u64 = 1 << 24;
 /// The file that lists failing seeds and the commits on which they were found.
@@ -51,6 +54,9 @@ pub(crate) fn run(root: &Path, options: &Options) -> Result<(), Failure> {
     let mut night = Night { commit: search.commit.clone(), ..Night::default() };
     night.earlier = earlier(&search, &out.join(FAILING))?;
     night.bugs = Bug::read_all(&search.step("mutants", &[], &sim::mutant_command(&[]))?);
+    let sample = (options.hours.as_secs() * MUTANTS_PER_HOUR / 3_600).min(MAX_MUTANTS);
+    let mutate = ["ci", "mutate", "--sample", &sample.to_string()].map(str::to_owned);
+    night.score = read_score(&search.step("mutate", &[], &mutate)?);
     let mut left = options.hours.saturating_sub(start.elapsed());
     for (name, percent) in LANES {
         let budget = (left * percent / 100).max(LEAST);

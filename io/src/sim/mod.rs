@@ -10,7 +10,7 @@
 //!   `names` models directories, and `inode` the cached and the durable contents (`image`) of a file.
 //! - `crash` decides what survives a crash, `fault` defines the faults that can be injected, and `untrue` has deliberate
 //!   durability bugs that the checkers must detect.
-//! - `clock`, `entropy`, `task` and `probe` implement the other traits.
+//! - `clock`, `entropy`, `task` and `probe` implement the other traits. `generated` switches generated mutants.
 //! - `net` and `pieces` provide in-memory connections, and `converse` tests the contract of a cluster link.
 //!
 //! # Invariants
@@ -30,6 +30,8 @@ mod disk;
 mod entropy;
 mod fault;
 mod file;
+#[doc(hidden)]
+pub mod generated;
 mod host;
 mod image;
 mod inode;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use clap::{Parser, Subcommand};
 use indicatif::{ProgressBar, ProgressStyle};
 
-use super::{bisect, mutants, replay, reproduce, run, view};
+use super::{bisect, mutants, replay, reproduce, run, trial, view};
 use crate::mutants::all;
 
 /// Runs SierraDB under simulated faults and checks that it keeps its promises.
@@ -18,6 +18,9 @@ use crate::mutants::all;
 pub struct Cli {
     #[command(subcommand)]
     command: Command,
+    /// Switches on a generated mutant. Only the build of `cargo ci mutate` has any.
+    #[arg(long, global = true, hide = true)]
+    generated: Option<u16>,
 }
 
 const EXAMPLES: &str = "Examples:
@@ -50,6 +53,8 @@ enum Command {
     Reproduce(reproduce::ReproduceArgs),
     /// Enables each deliberate bug in turn and reports whether it is caught (needs the `mutants` feature).
     Mutants(mutants::MutantArgs),
+    #[command(hide = true)]
+    Trial(trial::TrialArgs),
     /// Lists the promises, with their checkers, faults and lanes.
     Promises,
 }
@@ -58,6 +63,9 @@ impl Cli {
     /// Runs the command and returns the process exit code.
     pub fn run(self) -> u8 {
         quiet_panics();
+        if let Some(number) = self.generated {
+            sierradb_io::sim::generated::activate(number);
+        }
         let result = match self.command {
             Command::Run(args) => run::run(args),
             Command::Replay(args) => replay::replay(&args),
@@ -70,6 +78,7 @@ impl Cli {
             Command::Corpus(args) => replay::corpus(&args),
             Command::Reproduce(args) => reproduce::reproduce(&args),
             Command::Mutants(args) => mutants::run(&args),
+            Command::Trial(args) => Ok(trial::run(&args)),
             Command::Promises => Ok(view::promises()),
         };
         result.unwrap_or_else(|wrong| {

@@ -8,6 +8,7 @@ mod mutants;
 mod replay;
 mod reproduce;
 mod run;
+mod trial;
 mod view;
 
 pub use args::{Cli, parse_seed};
