@@ -6,12 +6,13 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use sierradb_protocol::command::{AppendEvent, EWrite};
 use sierradb_protocol::id::event_id_of_write;
-use sierradb_protocol::{Condition, ErrorCode, ExpectedVersion};
+use sierradb_protocol::{Condition, ErrorCode, ExpectedVersion, Selector};
 use uuid::Uuid;
 
 use super::filter::selects;
 use super::ghost::Ghost;
 use super::ledger::{GENERATED_ID, OpId};
+use super::removals::Position;
 use crate::history::{Draft, Expected, Failure, Seen};
 use crate::violation::{Checked, Violation, require};
 use crate::workload::answer;
@@ -55,7 +56,8 @@ pub fn draft(event: &AppendEvent, tags: Vec<Bytes>) -> Draft {
     }
 }
 
-fn expected(version: ExpectedVersion) -> Expected {
+/// Converts an expected version to the checkers' type.
+pub fn expected(version: ExpectedVersion) -> Expected {
     match version {
         ExpectedVersion::Any => Expected::Any,
         ExpectedVersion::Exists => Expected::Exists,
@@ -69,7 +71,7 @@ fn number_after(text: &str, marker: &str) -> Option<u64> {
 }
 
 /// Counts the durable events of a stream whose partition sequence is below `end`.
-fn stream_len(ghost: &Ghost, partition: u16, stream: &[u8], end: u64) -> u64 {
+pub fn stream_len(ghost: &Ghost, partition: u16, stream: &[u8], end: u64) -> u64 {
     let is_before = |id: &u128| ghost.events().get(id).is_some_and(|it| it.sequence < end);
     ghost.ids_of(partition, Some(&Bytes::copy_from_slice(stream))).partition_point(is_before) as u64
 }
@@ -77,16 +79,24 @@ fn stream_len(ghost: &Ghost, partition: u16, stream: &[u8], end: u64) -> u64 {
 /// Returns whether `condition` is satisfied by the events stored before `first`, the first event of the conditional
 /// write.
 fn holds(ghost: &Ghost, condition: &Condition, first: &Seen) -> bool {
+    holds_at(ghost, condition, first.position(), |_, it| it.partition_key == first.partition_key)
+}
+
+/// Returns whether `condition` is satisfied by the events before a position. A selector matches only events that it `sees`.
+pub fn holds_at(
+    ghost: &Ghost,
+    condition: &Condition,
+    (partition, end): Position,
+    sees: impl Fn(&Selector, &Seen) -> bool,
+) -> bool {
     match condition {
-        Condition::Stream { stream_id, expected: version } => expected(*version)
-            .is_met_by(stream_len(ghost, first.partition, stream_id.as_bytes(), first.sequence)),
+        Condition::Stream { stream_id, expected: version } => {
+            expected(*version).is_met_by(stream_len(ghost, partition, stream_id.as_bytes(), end))
+        }
         Condition::Absent { selector, from } => {
-            let mut earlier = ghost
-                .events_from(first.partition, *from)
-                .take_while(|it| it.sequence < first.sequence);
-            *from <= first.sequence
-                && !earlier
-                    .any(|it| it.partition_key == first.partition_key && selects(selector, it))
+            let mut earlier =
+                ghost.events_from(partition, *from).take_while(|it| it.sequence < end);
+            *from <= end && !earlier.any(|it| selects(selector, it) && sees(selector, it))
         }
     }
 }

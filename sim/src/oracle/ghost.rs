@@ -161,7 +161,20 @@ impl Ghost {
                 self.take_back(device, ledger, bucket)?;
             }
             while let Some(frame) = self.next_frame(device, bucket)? {
-                self.take(ledger, bucket, frame)?;
+                self.take(Some(ledger), bucket, frame)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Like [`Self::advance`] for a single server, but leaves it to the caller to match events with requests.
+    ///
+    /// # Errors
+    /// Fails if the log has a gap, a duplicate id, or a misplaced frame.
+    pub fn advance_unattributed(&mut self, host: &SimHost) -> Checked {
+        for bucket in 0..self.readers.len() {
+            while let Some(frame) = self.next_frame(host, bucket)? {
+                self.take(None, bucket, frame)?;
             }
         }
         Ok(())
@@ -240,7 +253,7 @@ impl Ghost {
         }
     }
 
-    fn take(&mut self, ledger: &Ledger, bucket: usize, frame: StoredFrame) -> Checked {
+    fn take(&mut self, ledger: Option<&Ledger>, bucket: usize, frame: StoredFrame) -> Checked {
         let place = FramePlace {
             bucket: u16::try_from(bucket).unwrap_or(u16::MAX),
             segment: frame.segment,
@@ -260,6 +273,9 @@ impl Ghost {
             }
             return frame.events.iter().try_for_each(|note| self.notes.add(place.bucket, note));
         }
+        let Some(ledger) = ledger else {
+            return frame.events.into_iter().try_for_each(|seen| self.insert(seen));
+        };
         let mut events = Vec::with_capacity(frame.events.len());
         for mut seen in frame.events {
             if seen.name == NOTICE {

@@ -61,6 +61,8 @@ struct Park {
 /// The checker's model of one consumer group.
 #[derive(Debug, Default)]
 pub struct GroupModel {
+    /// The current time, for a model outside the whole-system simulation.
+    pub clock_ms: Option<u64>,
     /// The group's filter.
     pub wanted: Wanted,
     /// The group's `LEASE` duration.
@@ -138,7 +140,7 @@ impl GroupModel {
     /// Records that `consumer` is sending an `EGROUP READ`, which may end the leases of its earlier deliveries.
     pub fn reading(&mut self, consumer: &str) {
         for lease in self.leases.values_mut().filter(|it| it.consumer == consumer) {
-            lease.left_ms.get_or_insert(now_ms());
+            lease.left_ms.get_or_insert(self.clock_ms.unwrap_or_else(now_ms));
         }
     }
 
@@ -162,7 +164,7 @@ impl GroupModel {
         batch.events.iter().try_for_each(|event| self.check_event(ghost, batch, event))?;
         let lease = Lease {
             consumer: consumer.to_owned(),
-            received_ms: now_ms(),
+            received_ms: self.clock_ms.unwrap_or_else(now_ms),
             renewed_ms: sent_ms,
             left_ms: None,
             was_ended: false,
@@ -196,9 +198,10 @@ impl GroupModel {
             format!("{}, which was done in delivery {done_in:x?}", place())
         })?;
 
-        let holding = self.holding(now_ms()).find(|(parked_in, park)| {
-            park.stream == stream && park.sequence <= event.sequence && *parked_in < number
-        });
+        let holding =
+            self.holding(self.clock_ms.unwrap_or_else(now_ms)).find(|(parked_in, park)| {
+                park.stream == stream && park.sequence <= event.sequence && *parked_in < number
+            });
         require(holding.is_none(), "group", "parked-delivered", || {
             format!("{} after {holding:?}", place())
         })
@@ -228,7 +231,7 @@ impl GroupModel {
         }
         if ends {
             lease.was_ended = true;
-            lease.left_ms.get_or_insert(now_ms());
+            lease.left_ms.get_or_insert(self.clock_ms.unwrap_or_else(now_ms));
         }
         batch.before(next).for_each(|it| *self.done.entry(it.id).or_default() += 1);
         true
@@ -257,14 +260,19 @@ impl GroupModel {
     /// Records that a worker is sending a `PARK` for `event`.
     pub fn parking(&mut self, batch: &Batch, event: &Seen) {
         let (stream, sequence) = (stream_of(event), event.sequence);
-        let park = Park { stream, sequence, sent_ms: now_ms(), acknowledged_ms: None };
+        let park = Park {
+            stream,
+            sequence,
+            sent_ms: self.clock_ms.unwrap_or_else(now_ms),
+            acknowledged_ms: None,
+        };
         self.parks.insert((self.era, batch.partition, batch.number), park);
     }
 
     /// Records that the `PARK` for `batch`, or a retry of it, has succeeded.
     pub fn parked(&mut self, batch: &Batch) {
         if let Some(park) = self.parks.get_mut(&(self.era, batch.partition, batch.number)) {
-            park.acknowledged_ms = Some(now_ms());
+            park.acknowledged_ms = Some(self.clock_ms.unwrap_or_else(now_ms));
         }
     }
 
@@ -281,7 +289,7 @@ impl GroupModel {
     /// Records that the `RETRY` with this number has succeeded, so it cannot affect later parks.
     pub fn retried(&mut self, number: usize) {
         if let Some((_, replied_ms)) = self.retries.get_mut(number) {
-            *replied_ms = Some(now_ms());
+            *replied_ms = Some(self.clock_ms.unwrap_or_else(now_ms));
         }
     }
 

@@ -28,7 +28,8 @@ pub fn origin(ledger: &Ledger, seen: &Seen) -> Result<(OpId, usize), Violation> 
     Err(Violation::new("invention", "event", detail))
 }
 
-fn differing(submission: &Submission, draft: &Draft, seen: &Seen) -> Option<&'static str> {
+/// Returns the name of the first field in which `seen` differs from what was submitted.
+pub fn differing(submission: &Submission, draft: &Draft, seen: &Seen) -> Option<&'static str> {
     let is_blank = seen.is_erased && seen.is_removable() && *seen == seen.clone().erased();
     let checks = [
         ("partition", submission.partition == seen.partition),

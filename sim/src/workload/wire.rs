@@ -29,6 +29,7 @@ pub struct Wire<S = WorldStream> {
     input: BytesMut,
     /// The input length required before decoding is attempted again.
     needed: usize,
+    last_len: usize,
     buffer: Vec<u8>,
 }
 
@@ -38,7 +39,7 @@ const READ_BYTES: usize = 16 << 10;
 impl<S: AsyncRead + AsyncWrite + Unpin> Wire<S> {
     /// Wraps a connected stream.
     pub fn new(stream: S) -> Self {
-        Self { stream, input: BytesMut::new(), needed: 0, buffer: vec![0; READ_BYTES] }
+        Self { stream, input: BytesMut::new(), needed: 0, last_len: 0, buffer: vec![0; READ_BYTES] }
     }
 
     /// Sends requests in one socket write.
@@ -72,6 +73,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Wire<S> {
         }
     }
 
+    /// Returns the encoded length of the value that [`Self::next`] returned last.
+    pub fn last_len(&self) -> usize {
+        self.last_len
+    }
+
     fn decode(&mut self) -> Result<Option<Value>, Broken> {
         if self.input.len() < self.needed {
             return Ok(None);
@@ -79,7 +85,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Wire<S> {
         match resp::value(&self.input) {
             Ok((value, len)) => {
                 self.input.advance(len);
-                self.needed = 0;
+                (self.needed, self.last_len) = (0, len);
                 Ok(Some(value))
             }
             Err(Unread::Short(needed)) => {
