@@ -3,7 +3,7 @@
 use sierradb::DatabaseOptions;
 use sim::bundle::load::Bundle;
 use sim::bundle::record::Record;
-use sim::bundle::replay;
+use sim::bundle::variations;
 use sim::reader::{Image, LogReader};
 
 use crate::repro_load::run_small;
@@ -34,7 +34,7 @@ pub fn bundle_load(bytes: &[u8]) {
             Record::read(ops, notes)
         }
     };
-    if let Some(run) = replay::spec(&record, &DatabaseOptions::default())
+    if let Some(run) = variations::spec(&record, &DatabaseOptions::default())
         && run.check().is_ok()
     {
         run_small(&run);

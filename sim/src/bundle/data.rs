@@ -5,17 +5,16 @@ use std::path::{Path, PathBuf};
 
 use sierradb::{Database, DatabaseOptions, PartitionId};
 use sierradb_io::sim::{CrashKind, CrashPoint, SimConfig, SimHost, run_with};
-use sierradb_server::config::{self, ConfigFile, Machine, Sources};
 use uuid::Uuid;
 
 use super::load::{Bundle, Part};
 use super::record::Op;
 use crate::history::Seen;
-use crate::reader::{Image, LogReader};
+use crate::reader::{Image, LogReader, StoredFrame};
 use crate::violation::{Checked, Violation, require};
 
 /// Path of the data directory on the simulated machine.
-const DIR: &str = "/data";
+pub(super) const DIR: &str = "/data";
 
 /// Maximum number of crash points to test, spread evenly over the disk operations of a startup.
 const MOST_CRASHES: u64 = 200;
@@ -27,6 +26,8 @@ pub struct Log {
     pub events: BTreeMap<u128, Seen>,
     /// The first and the last event sequence of each partition.
     pub partitions: BTreeMap<u16, (u64, u64)>,
+    /// The frames, in log order within each bucket.
+    pub frames: Vec<StoredFrame>,
 }
 
 struct Files<'a> {
@@ -48,6 +49,11 @@ impl Bundle {
     /// Returns whether the bundle contains any file of the data directory.
     pub fn has_data(&self) -> bool {
         self.files().next().is_some()
+    }
+
+    /// Returns whether the bundle contains every segment in full.
+    pub(super) fn has_whole_log(&self) -> bool {
+        self.has_data() && self.files().all(|(part, file)| part.complete || !file.ends_with(".seg"))
     }
 
     /// Copies the bundled data directory onto `host`, which must be powered off.
@@ -91,42 +97,15 @@ impl Bundle {
             let files = Files { host: &host, dir: format!("{DIR}/buckets/{bucket:05}").into() };
             let Some(mut reader) = LogReader::at_segment(bucket, &files, segment) else { continue };
             while let Ok(frame) = reader.next_frame(&files) {
-                for seen in frame.events.into_iter().filter(|_| !frame.is_note) {
+                for seen in frame.events.iter().filter(|_| !frame.is_note) {
                     let ends = log.partitions.entry(seen.partition).or_insert((seen.sequence, 0));
                     ends.1 = seen.sequence;
-                    log.events.insert(seen.id, seen);
+                    log.events.insert(seen.id, seen.clone());
                 }
+                log.frames.push(frame);
             }
         }
         log
-    }
-
-    /// Returns the options for opening the bundled store. Values stored in its manifest override the bundled
-    /// configuration file, if there is one.
-    pub fn options(&self) -> DatabaseOptions {
-        let manifest = self.text("data/manifest").unwrap_or_default();
-        let line =
-            |name| manifest.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(" = "));
-        let options = self.configured();
-        DatabaseOptions {
-            partition_count: parsed(line("partition_count"), options.partition_count),
-            bucket_count: parsed(line("bucket_count"), options.bucket_count),
-            segment_size_bytes: parsed(line("segment_size_bytes"), options.segment_size_bytes),
-            max_transaction_bytes: line("max_transaction_bytes")
-                .and_then(|text| text.parse().ok())
-                .or(options.max_transaction_bytes),
-            ..options
-        }
-    }
-
-    fn configured(&self) -> DatabaseOptions {
-        let file = self
-            .text("config.toml")
-            .map(|text| ConfigFile { name: "config.toml".to_owned(), text });
-        let sources = Sources { file, ..Sources::default() };
-        let machine = Machine { cores: 2, process_id: 1, ..Machine::default() };
-        let config = config::load(&sources).and_then(|loaded| config::check(loaded, &machine));
-        config.map(|config| config.database).unwrap_or_default()
     }
 
     /// Opens a store on the data, then repeats the startup with a power loss at each of its disk operations, and checks
@@ -177,10 +156,6 @@ impl Bundle {
     }
 }
 
-fn parsed<T: std::str::FromStr>(text: Option<&str>, otherwise: T) -> T {
-    text.and_then(|text| text.parse().ok()).unwrap_or(otherwise)
-}
-
 /// The last sequence of each partition, or the error from opening the store.
 type Heads = Result<Vec<Result<Option<u64>, String>>, String>;
 
@@ -192,6 +167,18 @@ fn heads(store: &Database) -> Heads {
 }
 
 impl Log {
+    /// Returns whether the bundle has the first event of `partition`.
+    pub(super) fn has_start_of(&self, partition: u16) -> bool {
+        self.partitions.get(&partition).is_some_and(|(first, _)| *first == 0)
+    }
+
+    /// Returns the notes that the server wrote before `t_us`.
+    pub(super) fn notes_before(&self, t_us: u64) -> impl Iterator<Item = &Seen> {
+        let frames =
+            self.frames.iter().filter(move |it| it.is_note && it.append_time_ns / 1_000 < t_us);
+        frames.flat_map(|it| &it.events)
+    }
+
     /// Checks the recorded acknowledgements against the log. Returns the number of events checked.
     ///
     /// # Errors

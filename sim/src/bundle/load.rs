@@ -40,6 +40,9 @@ pub struct About {
     pub data: String,
     /// Description of the data that was redacted when the bundle was written.
     pub redaction: String,
+    /// The size of the server's cluster.
+    #[serde(default)]
+    pub node_count: u64,
     /// The archive members other than `bundle.json`.
     pub parts: Vec<Part>,
 }

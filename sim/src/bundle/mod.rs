@@ -1,11 +1,27 @@
 //! Analyses and replays the archives that `sierradb debug-bundle` writes.
 //!
-//! 1. [`load`] unpacks an untrusted archive and checks its hashes.
+//! 1. [`load`] unpacks an untrusted archive and checks its hashes, and [`record`] reads its request log.
 //! 2. [`data`] checks the recorded replies against the bundled log, and crashes recovery at each of its disk
 //!    operations.
-//! 3. [`replay`] converts the recorded requests and faults into a whole-system simulation (`--lane everything`).
+//! 3. [`replay`] sends the recorded requests to a simulated server, one at a time in the order that `plan` gives them.
+//!    `compare` compares each reply with the record, and `judge` passes it to the checkers. The [`report`] accounts for
+//!    every request.
+//! 4. [`variations`] converts the pattern of appends, reads and faults into whole-system simulations
+//!    (`--lane everything`), in which the connections run concurrently.
+//!
+//! A new command is replayed and compared without any code here. The report lists it as unchecked until `judge` knows it.
 
+mod compare;
+mod connection;
 pub mod data;
+mod format_1;
+mod judge;
 pub mod load;
+mod plan;
 pub mod record;
 pub mod replay;
+pub mod report;
+mod settings;
+mod translate;
+mod values;
+pub mod variations;

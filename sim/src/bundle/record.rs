@@ -1,8 +1,13 @@
 //! The requests, replies and faults that a server recorded.
 
-use serde::Deserialize;
-use serde::de::DeserializeOwned;
+use std::fmt;
 
+use serde::{Deserialize, Deserializer};
+use serde_json::Value as Json;
+use sierradb_protocol::limits::TIMESTAMP_MAX_MS;
+use sierradb_protocol::{Delivery, PartitionId};
+
+use super::format_1;
 use super::load::Bundle;
 
 /// A request, from `ops.jsonl`.
@@ -19,17 +24,14 @@ pub struct Op {
     pub cmd: Option<String>,
     /// The target partition.
     pub partition: Option<u16>,
-    /// `ok`, an error code, or `unanswered`.
+    /// `ok`, an error code, `queued` or `unanswered`.
     pub outcome: String,
-    /// The partition key, if the client supplied one.
-    pub key: Option<String>,
-    /// The target stream of a read.
-    pub stream: Option<String>,
-    /// Start position, end position and maximum event count of a scan.
-    pub range: Option<[u64; 3]>,
-    /// The events to append.
-    #[serde(default)]
-    pub events: Vec<OpEvent>,
+    /// The subcommand name.
+    pub subcommand: Option<String>,
+    /// The arguments after the command and subcommand.
+    pub args: Option<Vec<Word>>,
+    /// Why the arguments are missing or incomplete.
+    pub omitted: Option<Omitted>,
     /// Sequence assigned to the first event.
     pub sequence: Option<u64>,
     /// Stream versions assigned to the events.
@@ -38,27 +40,94 @@ pub struct Op {
     /// Ids of the events.
     #[serde(default)]
     pub ids: Vec<String>,
+    /// Whether the events were already stored.
+    #[serde(default)]
+    pub repeated: bool,
+    /// The event that `EGET` found, if any.
+    pub found: Option<Vec<Place>>,
+    /// A reply that is a version, a sequence or null.
+    #[serde(default, deserialize_with = "present")]
+    pub position: Option<Option<u64>>,
+    /// The id of a new subscription.
+    pub subscription: Option<String>,
+    /// The length of the reply in bytes.
+    pub reply_len: Option<usize>,
+    /// The RESP version that `reply_len` refers to.
+    pub resp: Option<u8>,
+    /// The integers at the start of the reply.
+    #[serde(default)]
+    pub numbers: Vec<u64>,
 }
 
-/// An event of an append.
-#[derive(Debug, Clone, Deserialize)]
-pub struct OpEvent {
-    /// The stream id.
-    pub stream: String,
-    /// The expected stream version.
-    pub expected: OpExpected,
-    /// Payload size in bytes.
-    pub payload_len: usize,
-}
-
-/// An expected version in its recorded form.
+/// A recorded argument.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(untagged)]
-pub enum OpExpected {
-    /// An exact version.
-    Version(u64),
-    /// `any`, `exists` or `empty`.
-    Word(String),
+pub enum Word {
+    /// A keyword or a readable value.
+    Text(String),
+    /// A redacted value.
+    Hashed {
+        /// Its length in bytes.
+        len: usize,
+        /// Its hash, or that of its filler.
+        xxh3: Option<String>,
+    },
+}
+
+/// The reason why a request was recorded without its arguments.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Omitted {
+    /// They may include a secret.
+    Secret,
+    /// The request was refused before it ran.
+    Rejected,
+    /// They exceed the size limit.
+    Long,
+    /// The line is from 0.6.0 or earlier.
+    Old,
+    /// Any other reason.
+    #[serde(other)]
+    Other,
+}
+
+/// The position of an event.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
+pub struct Place {
+    /// Its partition.
+    pub partition: u16,
+    /// Its sequence in the partition.
+    pub sequence: u64,
+    /// Its version in the stream.
+    pub version: u64,
+}
+
+impl Op {
+    /// Returns the names of the command and its subcommand.
+    pub fn name(&self) -> String {
+        let name = self.cmd.as_deref().unwrap_or("unknown");
+        self.subcommand.as_ref().map_or_else(|| name.to_owned(), |it| format!("{name} {it}"))
+    }
+
+    pub(super) fn end_us(&self) -> u64 {
+        self.t_us.saturating_add(self.took_us)
+    }
+
+    pub(super) fn ends_transaction(&self) -> bool {
+        matches!(self.cmd.as_deref(), Some("EXEC" | "DISCARD"))
+    }
+
+    /// Returns the delivery and the `next` of a reply to `EGROUP READ`.
+    pub(super) fn delivery(&self) -> Option<(Delivery, u64)> {
+        let [partition, number, next, ..] = *self.numbers else { return None };
+        Some((Delivery { partition: PartitionId(partition.try_into().ok()?), number }, next))
+    }
+}
+
+impl fmt::Display for Op {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} at {} us on connection {}", self.name(), self.t_us, self.conn)
+    }
 }
 
 /// A lifecycle event or fault of the server, from `events.jsonl`.
@@ -83,6 +152,10 @@ pub struct Record {
     pub ops: Vec<Op>,
     /// Server events, oldest first.
     pub notes: Vec<Note>,
+    /// The number of requests that the server could not record.
+    pub dropped: u64,
+    /// The number of lines of the request log that do not parse.
+    pub unreadable: u64,
 }
 
 impl Record {
@@ -92,14 +165,33 @@ impl Record {
         Self::read(&text("ops.jsonl"), &text("events.jsonl"))
     }
 
-    /// Parses the contents of `ops.jsonl` and `events.jsonl`. Skips lines that do not parse, such as the format header.
+    /// Parses the contents of `ops.jsonl` and `events.jsonl`.
     pub fn read(ops: &str, notes: &str) -> Self {
-        let mut ops: Vec<Op> = lines(ops);
-        ops.sort_by_key(|op| op.t_us);
-        Self { ops, notes: lines(notes) }
+        let notes = notes.lines().filter_map(|line| serde_json::from_str(line).ok()).collect();
+        let mut record = Self { notes, ..Self::default() };
+        for line in ops.lines() {
+            let mut line: Json = serde_json::from_str(line).unwrap_or_default();
+            if let Some(count) = line.get("dropped").and_then(Json::as_u64) {
+                record.dropped = record.dropped.saturating_add(count);
+            } else if line.get("format").is_none() {
+                format_1::upgrade(&mut line);
+                match Op::deserialize(line) {
+                    Ok(op) if op.end_us() / 1_000 <= TIMESTAMP_MAX_MS => record.ops.push(op),
+                    Ok(_) | Err(_) => record.unreadable += 1,
+                }
+            }
+        }
+        record.ops.sort_by_key(|op| op.t_us);
+        record
+    }
+
+    /// Returns the arrival time of the first request.
+    pub(super) fn start_us(&self) -> u64 {
+        self.ops.first().map_or(0, |op| op.t_us)
     }
 }
 
-fn lines<T: DeserializeOwned>(text: &str) -> Vec<T> {
-    text.lines().filter_map(|line| serde_json::from_str(line).ok()).collect()
+/// Distinguishes a field that is null from a missing one.
+fn present<'de, D: Deserializer<'de>>(field: D) -> Result<Option<Option<u64>>, D::Error> {
+    Option::deserialize(field).map(Some)
 }

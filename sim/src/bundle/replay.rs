@@ -1,421 +1,286 @@
-//! Converts the requests, timing and faults that a real server recorded into a whole-system simulation.
+//! Sends the recorded requests to one simulated server that has the bundle's settings and the original clock time.
 //!
-//! The simulation starts with an empty store and renames keys and streams, so it preserves the access pattern but not
-//! the data. The real server's thread schedule is not reproduced, so reproducing a failure may take several seeds
-//! ([`around`]).
+//! Only one request is in flight at a time, so the checkers know the exact state that each reply must reflect. The replay
+//! goes on after a wrong reply, and ends early only if the server fails or its log is invalid.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use sierradb::DatabaseOptions;
-use sierradb_protocol::ErrorCode;
+use sierradb_io::Io;
+use sierradb_io::sim::{SimConfig, SimHost, run_with};
+use sierradb_protocol::command::{AppendEvent, EGroup, ETrim, EWrite, Profile, WriteEvent};
+use sierradb_protocol::{AnyCommand, EventName, ExpectedVersion, GroupName, Key, StreamId};
+use sierradb_server::Server;
+use sierradb_server::config::Config;
+use uuid::Uuid;
 
-use super::record::{Note, Op, OpExpected, Record};
-use crate::config::Trouble;
-use crate::nemesis::act::{Act, Failing, Scheduled};
-use crate::nemesis::recipe::{self, Scene};
-use crate::spec::{Machine, RunSpec, Settings};
-use crate::swarm::Choices;
-use crate::timeline::field;
-use crate::trace::Event;
-use crate::workload::plan::{ClientPlan, EventPlan, Expect, Request, Step};
+use super::compare::{Agreement, compare};
+use super::connection::{Connection, Exchange};
+use super::data::{DIR, Log};
+use super::judge::Judge;
+use super::load::Bundle;
+use super::plan::{self, ConnectionId, Step};
+use super::record::{Op, Record};
+use super::report::Report;
+use super::translate::Translation;
+use super::values::Values;
+use crate::campaign::panic_text;
+use crate::history::Seen;
+use crate::oracle::erased::NOTICE;
+use crate::roles::words;
+use crate::violation::{Checked, Violation};
+use crate::workload::stage::sleep_ms;
 
-/// Maximum number of connections to replay. The busiest are chosen.
-pub const MOST_CLIENTS: usize = 100;
+/// Limits on the simulated time of one pause and of the whole replay. Beyond them, only the wall clock advances.
+const MOST_PAUSE_MS: u64 = 3_600_000;
+const MOST_MS: u64 = 12 * MOST_PAUSE_MS;
 
-/// Maximum simulated duration of a bundle's replay.
-const MOST_MS: u64 = 600_000;
+/// The connection for the replay's own requests.
+const OWN: ConnectionId = (usize::MAX, 0);
 
-/// Maximum segment size of the simulated store.
-const MOST_SEGMENT_BYTES: u64 = 64 << 20;
-
-/// Maximum downtime of a node after a crash.
-const MOST_DOWN_MS: u64 = 2_000;
-
-/// Assumed round-trip time of a simulated request.
-const REQUEST_US: u64 = 5_000;
-
-/// OS error numbers for an I/O error and a full disk.
-const EIO: i32 = 5;
-const ENOSPC: i32 = 28;
-
-/// Builds the specification of a simulation that replays `record`. Returns `None` if no request can be replayed.
-pub fn spec(record: &Record, options: &DatabaseOptions) -> Option<RunSpec> {
-    let mut places = Places::default();
-    record.ops.iter().for_each(|op| places.learn(op));
-    // Convert the requests in arrival order, because each relative expected version depends on the earlier appends of
-    // all connections.
-    let asked = record.ops.iter().filter_map(|op| Some((op, request(op, &mut places)?)));
-    let mut connections: BTreeMap<u64, Vec<Asked<'_>>> = BTreeMap::new();
-    asked.for_each(|asked| connections.entry(asked.0.conn).or_default().push(asked));
-    let connections = busiest(connections);
-    let pace = Pace::of(&connections)?;
-    let plan = |asked| ClientPlan { steps: steps(asked, &pace), ..ClientPlan::default() };
-    let clients = connections.into_iter().map(plan).collect();
-    let faults_ms = (pace.at_ms(record.ops.last()?.t_us) + 1_000).min(MOST_MS);
-    let settings = settings(options, &places, trouble(&record.notes), faults_ms);
-    let nemesis = nemesis(record, &pace, faults_ms);
-    Some(RunSpec {
-        seed: 0,
-        settings,
-        machine: Machine::default(),
-        clients,
-        nemesis,
-        roles: Vec::new(),
-    })
+struct Replay<'a> {
+    host: SimHost,
+    io: Io,
+    connections: BTreeMap<ConnectionId, Connection>,
+    values: Values,
+    translation: Translation,
+    judge: Judge,
+    report: &'a mut Report,
 }
 
-/// A recorded request and its simulated equivalent.
-type Asked<'a> = (&'a Op, Request);
-
-/// Returns the requests of the busiest connections, busiest first.
-fn busiest<T>(connections: BTreeMap<u64, Vec<T>>) -> Vec<Vec<T>> {
-    let mut connections: Vec<Vec<T>> = connections.into_values().collect();
-    connections.sort_by_key(|asked| std::cmp::Reverse(asked.len()));
-    connections.truncate(MOST_CLIENTS);
-    connections
-}
-
-/// Scales recorded time to simulated time, because simulated requests are slower than real ones.
-struct Pace {
-    start_us: u64,
-    factor: u64,
-}
-
-impl Pace {
-    fn of(connections: &[Vec<Asked<'_>>]) -> Option<Self> {
-        let start_us =
-            connections.iter().filter_map(|asked| asked.first()).map(|it| it.0.t_us).min()?;
-        let factor = |asked: &Vec<Asked<'_>>| {
-            let took_us = asked.last().map_or(1, |it| (it.0.t_us - start_us).max(1));
-            (asked.len() as u64 * REQUEST_US).div_ceil(took_us)
-        };
-        Some(Self { start_us, factor: connections.iter().map(factor).max()?.max(1) })
+/// Replays `record` with the deliberate bugs `mutants`. `log` is the log of `bundle`.
+pub fn run(bundle: &Bundle, record: &Record, log: &Log, mutants: &BTreeSet<String>) -> Report {
+    let mut report = Report {
+        recorded: record.ops.len(),
+        caveats: caveats(bundle, record, log),
+        ..Report::default()
+    };
+    let config = match bundle.replay_config() {
+        Ok(config) => config,
+        Err(error) => {
+            report.caveats.insert(format!("the bundle's settings are not valid: {error}"));
+            return report;
+        }
+    };
+    let mut values = Values::of(log);
+    let steps = plan::steps(record, log, &mut values);
+    let mut machine = SimConfig { mutants: mutants.clone(), ..SimConfig::default() };
+    machine.clock.epoch_ms = record.start_us() / 1_000;
+    let body = async |host: SimHost| {
+        host.make_dir(DIR);
+        let (io, judge) =
+            (host.boot(), Judge::new(host.clone(), &config.database, bundle.key_rule()));
+        let (connections, translation) = Default::default();
+        let mut replay =
+            Replay { host, io, connections, values, translation, judge, report: &mut report };
+        replay.play(&config, &steps).await
+    };
+    let ended =
+        catch_unwind(AssertUnwindSafe(|| run_with(0, machine, body))).unwrap_or_else(|payload| {
+            Err(Violation::new("panic", "server", panic_text(payload.as_ref())))
+        });
+    if let Err(violation) = ended {
+        report.fail(violation);
     }
-
-    fn ms(&self, us: u64) -> u64 {
-        (us.saturating_mul(self.factor) / 1_000).min(MOST_MS)
-    }
-
-    fn at_ms(&self, t_us: u64) -> u64 {
-        self.ms(t_us.saturating_sub(self.start_us))
-    }
+    report
 }
 
-/// Returns a variation of `spec` with the same requests, random machine parameters and additional faults.
-pub fn around(spec: &RunSpec, seed: u64) -> RunSpec {
-    let drawn = RunSpec::draw_with(seed, &Choices::single_server());
-    let clients = u8::try_from(spec.clients.len()).unwrap_or(u8::MAX);
-    let scene = Scene { faults_ms: spec.settings.faults_ms, nodes: 1, clients };
-    let mut nemesis = spec.nemesis.clone();
-    nemesis.extend(recipe::plan(seed, spec.settings.trouble, &scene));
-    nemesis.sort_by_key(|act| act.at_ms);
-    RunSpec { seed, machine: drawn.machine, nemesis, ..spec.clone() }
-}
-
-/// Describes up to `limit` appends whose replayed outcome differs from the record, grouped by connection.
-pub fn differences(record: &Record, events: &[Event], limit: usize) -> Vec<String> {
-    let mut lines = Vec::new();
-    let mut connections: BTreeMap<u64, Vec<&Op>> = BTreeMap::new();
-    let asked = record.ops.iter().filter(|op| is_request(op));
-    asked.for_each(|op| connections.entry(op.conn).or_default().push(op));
-    for (client, ops) in (1..).zip(busiest(connections)) {
-        let replayed = outcomes(events, &format!("c{client}"));
-        let appends = ops.iter().filter(|op| is_append(op));
-        for (nth, (op, found)) in appends.zip(&replayed).enumerate() {
-            if op.outcome != *found {
-                lines.push(format!(
-                    "connection {}, append {}: {} in the record, {found} in the replay",
-                    op.conn,
-                    nth + 1,
-                    op.outcome
-                ));
+impl Replay<'_> {
+    async fn play(&mut self, config: &Config, steps: &[Step<'_>]) -> Checked {
+        let mut server = self.start(config).await?;
+        for step in steps {
+            match *step {
+                Step::Send(id, op) => self.send(id, op).await.map_err(|it| during(op, it))?,
+                Step::Skip(id, op, reason) => self.skip(id, op, reason).await?,
+                Step::Close(id) => drop(self.connections.remove(&id)),
+                Step::Restore(events) => {
+                    if self.restore(write_of(events)).await? {
+                        self.report.restored += events.len();
+                    }
+                }
+                Step::Trim(last) => drop(self.restore(trim_of(last)).await?),
+                Step::Restart { is_clean } => {
+                    self.connections.clear();
+                    if is_clean {
+                        server.stop().await;
+                    }
+                    self.host.kill();
+                    self.io = self.host.boot();
+                    server = self.start(config).await?;
+                }
             }
         }
-    }
-    lines.truncate(limit);
-    lines
-}
-
-/// Returns the outcomes of a client's appends, in the order sent.
-fn outcomes(events: &[Event], client: &str) -> Vec<&'static str> {
-    let mut order = Vec::new();
-    let mut ended = BTreeMap::new();
-    for event in events.iter().filter(|event| event.who == client) {
-        let number = |name| field(event, name).and_then(|it| it.parse::<usize>().ok());
-        let Some(op) = number("op") else { continue };
-        match event.kind.as_str() {
-            "op.append" => order.push(op),
-            "op.ack" => drop(ended.insert(op, "ok")),
-            "op.fail" => {
-                let code = number("code").and_then(|code| ErrorCode::ALL.get(code));
-                ended.insert(op, code.map_or("ERR", |code| code.as_str()));
-            }
-            _ => {}
+        for group in self.judge.group_names() {
+            let info = self.ask(OWN, EGroup::Info(group.clone()).into(), 3).await?;
+            let parked = self.ask(OWN, EGroup::Parked(group.clone()).into(), 3).await?;
+            self.judge.group_positions(&group, &info.reply, &parked.reply)?;
         }
-    }
-    order.iter().map(|op| ended.get(op).copied().unwrap_or("unanswered")).collect()
-}
-
-/// Returns whether `op` is a valid append, which can be replayed.
-fn is_append(op: &Op) -> bool {
-    !op.events.is_empty() && !matches!(op.outcome.as_str(), "INVALIDARG" | "ERR" | "NOAUTH")
-}
-
-/// Returns whether the simulator can replay `op`.
-fn is_request(op: &Op) -> bool {
-    let reads = ["EGET", "ESCAN", "EPSCAN", "ESVER", "EPSEQ", "PING"];
-    is_append(op) || op.cmd.as_deref().is_some_and(|name| reads.contains(&name))
-}
-
-/// Maps recorded keys and streams to indexes, and tracks stream versions.
-#[derive(Default)]
-struct Places {
-    keys: Vec<String>,
-    streams: Vec<Vec<String>>,
-    /// For each partition, the index in `keys` of a partition key that maps to it.
-    of_partition: BTreeMap<u16, u32>,
-    /// The next version of each stream, keyed by `(key index, stream index)`.
-    next: BTreeMap<(u32, u32), u64>,
-}
-
-impl Places {
-    /// Returns the key index and stream index of a stream. A stream without a key gets a key of its own.
-    fn place(&mut self, key: Option<&String>, stream: &str) -> (u32, u32) {
-        let key = key.cloned().unwrap_or_else(|| format!("of {stream}"));
-        let at = number(&mut self.keys, &key);
-        self.streams.resize(self.keys.len(), Vec::new());
-        let streams = self.streams.get_mut(at).map(|streams| number(streams, stream));
-        (to_u32(at), to_u32(streams.unwrap_or(0)))
+        Ok(())
     }
 
-    fn learn(&mut self, op: &Op) {
-        for event in &op.events {
-            let (key, _) = self.place(op.key.as_ref(), &event.stream);
-            self.of_partition.extend(op.partition.map(|partition| (partition, key)));
-        }
+    async fn start(&self, config: &Config) -> Result<Server, Violation> {
+        let started = Box::pin(Server::start(self.io.clone(), config.clone())).await;
+        started.map_err(|error| Violation::new("recovery", "not-opened", error.to_string()))
     }
 
-    fn key_of(&self, partition: Option<u16>) -> u32 {
-        partition.and_then(|it| self.of_partition.get(&it)).copied().unwrap_or(0)
-    }
-
-    fn events(&mut self, op: &Op) -> (u32, Vec<EventPlan>) {
-        let mut first = 0;
-        let mut events = Vec::with_capacity(op.events.len());
-        for (nth, event) in op.events.iter().enumerate() {
-            let (key, stream) = self.place(op.key.as_ref(), &event.stream);
-            first = key;
-            let got = op.versions.get(nth).copied();
-            let next = self.next.get(&(key, stream)).copied().or(got);
-            let expect = expect(&event.expected, next, op.outcome == "WRONGVER");
-            events.push(EventPlan { stream, expect, len: event.payload_len });
-            self.next.extend(got.map(|got| ((key, stream), got.saturating_add(1))));
-        }
-        (first, events)
-    }
-}
-
-/// Converts a recorded expected version to an offset from the stream's last version, so that a version check that
-/// succeeded in the recording also succeeds in the replay.
-fn expect(expected: &OpExpected, next: Option<u64>, was_refused: bool) -> Expect {
-    let missed_by = i64::from(was_refused);
-    match (expected, next) {
-        (OpExpected::Word(word), _) if word == "any" => Expect::Any,
-        (OpExpected::Word(word), _) if word == "exists" => Expect::Exists,
-        (OpExpected::Version(version), Some(next)) => {
-            let away = i128::from(*version) + 1 - i128::from(next);
-            Expect::Last(i64::try_from(away).unwrap_or(missed_by))
-        }
-        _ => Expect::Last(missed_by),
-    }
-}
-
-fn number(names: &mut Vec<String>, name: &str) -> usize {
-    names.iter().position(|known| known == name).unwrap_or_else(|| {
-        names.push(name.to_owned());
-        names.len() - 1
-    })
-}
-
-fn to_u32(number: usize) -> u32 {
-    u32::try_from(number).unwrap_or(u32::MAX)
-}
-
-/// Groups requests into steps. A request that arrived while a reply was pending is pipelined with the previous one.
-fn steps(asked: Vec<Asked<'_>>, pace: &Pace) -> Vec<Step> {
-    let mut steps: Vec<Step> = Vec::new();
-    let mut answered_us = pace.start_us;
-    for (op, request) in asked {
-        match steps.last_mut().filter(|_| op.t_us < answered_us) {
-            Some(step) => step.requests.push(request),
-            None => steps.push(Step {
-                number: to_u32(steps.len()),
-                wait_ms: pace.ms(op.t_us.saturating_sub(answered_us)),
-                requests: vec![request],
-                hangs_up: false,
-            }),
-        }
-        answered_us = answered_us.max(op.t_us.saturating_add(op.took_us));
-    }
-    steps
-}
-
-fn request(op: &Op, places: &mut Places) -> Option<Request> {
-    if !is_request(op) {
-        return None;
-    }
-    if is_append(op) {
-        let (key, events) = places.events(op);
-        let is_queued = op.cmd.as_deref() == Some("EXEC");
-        return Some(Request::Append { key, events, is_queued, more: 0 });
-    }
-    let stream = op.stream.clone().unwrap_or_default();
-    let count = op.range.map_or(100, |[_, _, count]| count.min(10_000));
-    Some(match op.cmd.as_deref()? {
-        "EGET" => Request::Get { back: 0 },
-        "ESCAN" => {
-            let (key, stream) = places.place(op.key.as_ref(), &stream);
-            Request::ScanStream { key, stream, back: count, count }
-        }
-        "EPSCAN" => Request::ScanPartition { key: places.key_of(op.partition), back: count, count },
-        "ESVER" => {
-            let (key, stream) = places.place(op.key.as_ref(), &stream);
-            Request::StreamVersion { key, stream }
-        }
-        "EPSEQ" => Request::PartitionSequence { key: places.key_of(op.partition) },
-        "PING" => Request::Ping,
-        _ => return None,
-    })
-}
-
-fn trouble(notes: &[Note]) -> Trouble {
-    let has = |errno| notes.iter().any(|note| note.errno == Some(errno));
-    match (has(EIO), has(ENOSPC)) {
-        (true, _) => Trouble::Errors,
-        (_, true) => Trouble::Full,
-        _ => Trouble::Crashes,
-    }
-}
-
-fn settings(
-    options: &DatabaseOptions,
-    places: &Places,
-    trouble: Trouble,
-    faults_ms: u64,
-) -> Settings {
-    let streams = places.streams.iter().map(Vec::len).max().unwrap_or(1);
-    Settings {
-        trouble,
-        faults_ms,
-        tick_ms: 1,
-        latency_min_ms: 0,
-        latency_max_ms: 1,
-        partitions: options.partition_count.min(1_024),
-        buckets: options.bucket_count.min(64),
-        segment_size_bytes: options.segment_size_bytes.min(MOST_SEGMENT_BYTES),
-        append_buffer_count: options.append_buffer_count,
-        is_zeroed: false,
-        cache_capacity_bytes: options.cache_capacity_bytes,
-        reply_max_bytes: 1 << 24,
-        write_threads: options.write_threads.unwrap_or(1).clamp(1, 64),
-        keys: to_u32(places.keys.len()).clamp(1, 10_000),
-        streams: to_u32(streams).clamp(1, 10_000),
-        nodes: 1,
-        factor: 1,
-        spares: 0,
-        listens_at_first: false,
-        is_new_database: false,
-        extra: BTreeMap::new(),
-        files: BTreeMap::new(),
-        login: None,
-    }
-}
-
-/// Converts the recorded faults into a fault schedule.
-fn nemesis(record: &Record, pace: &Pace, faults_ms: u64) -> Vec<Scheduled> {
-    let mut acts = Vec::new();
-    let mut was_stopped = true;
-    for note in &record.notes {
-        // Faults before the first request cannot be replayed.
-        let is_late = note.t_us >= pace.start_us;
-        let last_us =
-            record.ops.iter().map(|op| op.t_us).take_while(|t_us| *t_us < note.t_us).last();
-        let since_us = last_us.unwrap_or(note.t_us);
-        let down_ms = ((note.t_us - since_us) / 1_000).clamp(1, MOST_DOWN_MS);
-        let (at_us, act) = match note.event.as_str() {
-            // A start without a preceding stop implies a crash. Place the crash right after the last request.
-            "start" if !was_stopped => (since_us, Some(Act::Power { node: 0, down_ms })),
-            "stop" => (note.t_us, Some(Act::Stop { node: 0, down_ms: 1 })),
-            _ => (note.t_us, fault(note)),
+    async fn send(&mut self, id: ConnectionId, op: &Op) -> Checked {
+        let command = self.values.command(op).expect("the plan has parsed the request");
+        let command = match self.translation.request(op, command) {
+            Ok(command) => command,
+            Err(reason) => return self.skip(id, op, reason).await,
         };
-        match note.event.as_str() {
-            "start" => was_stopped = false,
-            "stop" => was_stopped = true,
-            _ => {}
+        let blocks = Profile::of(&command).block_ms.is_some();
+        self.wait_until(if blocks { op.end_us() } else { op.t_us }).await;
+        if let AnyCommand::EGroup(EGroup::Read(read)) = &command
+            && op.outcome == "ok"
+            && !self.judge.has_group(&read.group)
+        {
+            self.substitute_group(&read.group).await?;
         }
-        let at_ms = pace.at_ms(at_us);
-        let act = act.filter(|_| is_late && at_ms < faults_ms);
-        acts.extend(act.map(|act| Scheduled { at_ms, act }));
+        let exchange = self.ask(id, command, op.resp.unwrap_or(3)).await?;
+        self.translation.learn(op, &exchange, &self.judge);
+        match compare(op, &exchange) {
+            Ok(Agreement::Outcome) => self.report.same_outcomes += 1,
+            Ok(Agreement::Details) => self.report.same_details += 1,
+            Err(difference) => self.report.differences.push(format!("{op}: {difference}")),
+        }
+        match self.judge.check(&exchange) {
+            Some(Ok(())) => {}
+            Some(Err(violation)) => self.report.fail(during(op, violation)),
+            None => *self.report.unchecked.entry(op.name()).or_default() += 1,
+        }
+        if exchange.command.spec().name == "QUIT" {
+            self.connections.remove(&id);
+        }
+        Ok(())
     }
-    acts
+
+    /// Creates a group in place of one that is older than the record, whose definition the bundle redacts.
+    async fn substitute_group(&mut self, name: &GroupName) -> Checked {
+        let create = AnyCommand::from_args(&words(&format!("EGROUP CREATE {name} FROM 0")));
+        let exchange = self.ask(OWN, create.expect("the name is valid"), 3).await?;
+        let caveat = "a group from before the record was replaced with one that reads all events from the start";
+        self.report.caveats.insert(caveat.to_owned());
+        self.judge.check(&exchange).unwrap_or(Ok(()))
+    }
+
+    async fn skip(&mut self, id: ConnectionId, op: &Op, reason: &'static str) -> Checked {
+        if let Some(connection) = self.connections.get_mut(&id) {
+            connection.discard().await?;
+        }
+        *self.report.skipped.entry(reason).or_default().entry(op.name()).or_default() += 1;
+        Ok(())
+    }
+
+    /// Sends a request that restores bundled data, and returns whether it has succeeded.
+    async fn restore(&mut self, command: Option<AnyCommand>) -> Result<bool, Violation> {
+        let outcome = match command {
+            Some(command) => self.ask(OWN, command, 3).await?.outcome(),
+            None => "invalid name",
+        };
+        if outcome != "ok" {
+            self.report
+                .caveats
+                .insert(format!("failed to restore some of the bundle's data ({outcome})"));
+        }
+        Ok(outcome == "ok")
+    }
+
+    async fn ask(
+        &mut self,
+        id: ConnectionId,
+        command: AnyCommand,
+        resp: u8,
+    ) -> Result<Exchange, Violation> {
+        let mut connection = match self.connections.remove(&id) {
+            Some(connection) => connection,
+            None => Connection::open(&self.io).await?,
+        };
+        self.judge.before_request().await?;
+        let exchange = connection.ask(command, resp).await?;
+        self.connections.insert(id, connection);
+        self.judge.after_reply().map(|()| exchange)
+    }
+
+    async fn wait_until(&mut self, t_us: u64) {
+        let pause_ms = (t_us / 1_000).saturating_sub(self.io.clock().wall_ns() / 1_000_000);
+        let slept_ms = pause_ms.min(MOST_PAUSE_MS).min(MOST_MS.saturating_sub(self.judge.now_ms()));
+        if slept_ms > 0 {
+            sleep_ms(slept_ms).await;
+        }
+        if slept_ms < pause_ms {
+            self.host.clock_jump((pause_ms - slept_ms).cast_signed());
+            self.report.caveats.insert(
+                "long pauses were shortened, so leases and grace periods may end later".to_owned(),
+            );
+        }
+    }
 }
 
-fn fault(note: &Note) -> Option<Act> {
-    match note.event.as_str() {
-        "stall" => note.late_ms.map(|for_ms| Act::Pause { node: 0, for_ms }),
-        "clock_step" => note.by_ms.map(|by_ms| Act::ClockJump { node: 0, by_ms }),
-        "bucket" if note.errno == Some(ENOSPC) => {
-            Some(Act::Fill { node: 0, for_ms: 2_000, free_bytes: None })
-        }
-        "bucket" if note.errno == Some(EIO) => {
-            Some(Act::Fail { node: 0, how: Failing::Sync, suffix: ".seg".to_owned(), after: 0 })
-        }
-        _ => None,
-    }
+fn during(op: &Op, violation: Violation) -> Violation {
+    Violation { detail: format!("{op}: {}", violation.detail), ..violation }
 }
 
-#[cfg(test)]
-mod tests {
-    use serde_json::json;
-
-    use super::*;
-
-    fn op(t_us: u64, more: serde_json::Value) -> Op {
-        let mut line = json!({ "t_us": t_us, "took_us": 900, "conn": 3, "cmd": "EAPPEND", "partition": 7, "outcome": "ok" });
-        line.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
-        serde_json::from_value(line).unwrap()
-    }
-
-    #[test]
-    fn recorded_history_converts_to_timed_requests_and_a_scheduled_crash() {
-        let event = |expected: serde_json::Value| json!([{ "stream": "s", "expected": expected, "payload_len": 9 }]);
-        let ops = vec![
-            op(1_000_000, json!({ "events": event(json!(41)), "versions": [42], "sequence": 9 })),
-            op(
-                1_000_500,
-                json!({ "events": event(json!("any")), "versions": [43], "sequence": 10 }),
-            ),
-            op(1_500_000, json!({ "events": event(json!(41)), "outcome": "WRONGVER" })),
-            op(1_600_000, json!({ "cmd": "EPSEQ" })),
-            op(1_700_000, json!({ "cmd": null, "outcome": "ERR" })),
-        ];
-        let note = |t_us: u64, event: &str| {
-            serde_json::from_value(json!({ "t_us": t_us, "event": event })).unwrap()
+/// Returns the write that stores `events` again.
+fn write_of(events: &[Seen]) -> Option<AnyCommand> {
+    let event = |it: &Seen| {
+        // Only the server may write the notice of an erasure, so another event takes its place.
+        let name =
+            if it.name == NOTICE { NOTICE.replace('.', "_").into() } else { it.name.clone() };
+        let event = AppendEvent {
+            stream_id: StreamId::from_bytes(it.stream.clone()).ok()?,
+            event_name: EventName::from_bytes(name).ok()?,
+            event_id: Some(Uuid::from_u128(it.id)),
+            expected_version: it
+                .version
+                .checked_sub(1)
+                .map_or(ExpectedVersion::Empty, ExpectedVersion::Exact),
+            timestamp_ms: Some(it.timestamp_ns / 1_000_000),
+            payload: it.payload.clone(),
+            metadata: it.metadata.clone(),
         };
-        let notes = vec![note(5, "start"), note(1_200_000, "start")];
-        let record = Record { ops, notes };
-        let spec = spec(&record, &DatabaseOptions::default()).unwrap();
-        let expects = |step: &Step| match &step.requests[0] {
-            Request::Append { events, .. } => Some(events[0].expect),
-            _ => None,
-        };
-        let steps = &spec.clients[0].steps;
-        assert_eq!(steps.iter().map(|it| it.requests.len()).collect::<Vec<_>>(), [2, 1, 1]);
-        assert_eq!(expects(&steps[0]), Some(Expect::Last(0)));
-        assert_eq!(expects(&steps[1]), Some(Expect::Last(-2)));
-        assert_eq!(steps[1].wait_ms, 498);
-        let power = Act::Power { node: 0, down_ms: 199 };
-        assert_eq!(spec.nemesis, [Scheduled { at_ms: 0, act: power }]);
-        assert_eq!(spec.check(), Ok(()));
-    }
+        Some(WriteEvent::new(event, it.tags.clone()))
+    };
+    let key = Key::Uuid(Uuid::from_u128(events.first()?.partition_key));
+    let events = events.iter().map(event).collect::<Option<_>>()?;
+    Some(AnyCommand::EWrite(EWrite::new(None, Some(key), Vec::new(), events)))
+}
+
+fn trim_of(last: &Seen) -> Option<AnyCommand> {
+    let trim = ETrim::before(StreamId::from_bytes(last.stream.clone()).ok()?, last.version + 1);
+    Some(AnyCommand::ETrim(trim.partition_key(Uuid::from_u128(last.partition_key))))
+}
+
+/// Describes what the original server had or went through, and the replay lacks.
+fn caveats(bundle: &Bundle, record: &Record, log: &Log) -> BTreeSet<String> {
+    let start_us = record.start_us();
+    let had = |name: &str| log.notes_before(start_us).any(|it| it.name == name);
+    let has_faults = record
+        .notes
+        .iter()
+        .any(|it| it.t_us > start_us && !["start", "stop"].contains(&&*it.event));
+    let subscribes = |op: &Op| op.subscription.is_some() || op.name().ends_with("SUBSCRIBE");
+    let dropped = format!("the server dropped {} requests from the record", record.dropped);
+    let unreadable = format!("{} lines of the record are unreadable", record.unreadable);
+    let all = [
+        (record.dropped > 0, dropped.as_str()),
+        (record.unreadable > 0, &unreadable),
+        (
+            !bundle.has_whole_log(),
+            "the bundle lacks older events, so positions may differ; ask for one with `--data full`",
+        ),
+        (
+            bundle.about.node_count > 1,
+            "the record is from one node of a cluster, but the replay has a single server",
+        ),
+        (had("created"), "consumer groups from before the record are not restored"),
+        (had("rules"), "retention rules from before the record are not restored"),
+        (had("erased"), "erased events are restored as empty events"),
+        (has_faults, "disk errors, stalls and clock jumps are not part of this replay"),
+        (
+            record.ops.iter().any(subscribes),
+            "the frames of subscriptions are neither compared nor checked",
+        ),
+    ];
+    all.into_iter().filter(|(applies, _)| *applies).map(|(_, text)| text.to_owned()).collect()
 }

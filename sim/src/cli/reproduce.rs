@@ -5,21 +5,19 @@ use std::path::PathBuf;
 
 use super::args::{Wrong, bar, parse_mutant, say};
 use super::keep::keep;
+use crate::bundle::data::Log;
 use crate::bundle::load::{Bundle, MAX_PACKED_BYTES};
 use crate::bundle::record::Record;
-use crate::bundle::replay;
+use crate::bundle::{replay, variations};
 use crate::files;
 use crate::lane::everything::{self, Options};
 use crate::violation::Violation;
-
-/// Maximum number of differing append outcomes to print.
-const MOST_DIFFERENCES: usize = 5;
 
 #[derive(Debug, clap::Args)]
 pub(super) struct ReproduceArgs {
     /// The archive written by `sierradb debug-bundle`.
     bundle: PathBuf,
-    /// Number of extra runs with the same requests and additional faults.
+    /// Number of extra runs with the same appends and simple reads, and additional faults.
     #[arg(long, default_value_t = 100)]
     seeds: u64,
     /// Enable this deliberate bug to compare its symptoms; can be repeated (needs the `mutants` feature).
@@ -41,27 +39,28 @@ pub(super) fn reproduce(args: &ReproduceArgs) -> Result<u8, Wrong> {
         .map_err(|source| Wrong::Bundle { path: args.bundle.clone(), source })?;
     introduce(&bundle);
     let record = Record::of(&bundle);
-    let mut broken = look_at_data(&bundle, &record);
-    let Some(spec) = replay::spec(&record, &bundle.options()) else {
-        say("requests none to replay; set `debug.op_log_bytes` on the server to record them");
+    let log = bundle.log();
+    let mut broken = look_at_data(&bundle, &record, &log);
+    if record.ops.is_empty() && record.dropped == 0 && record.unreadable == 0 {
+        say("replay   no requests; set `debug.op_log_bytes` on the server to record them");
+        return Ok(verdict(broken));
+    }
+    let report = replay::run(&bundle, &record, &log, &mutants);
+    report.lines().iter().for_each(|line| say(line));
+    broken += u32::from(!report.violations.is_empty());
+    let Some(spec) = variations::spec(&record, &bundle.options()) else {
+        say("seeds    none, because the record has no appends or simple reads");
         return Ok(verdict(broken));
     };
     let (acts, requests) = spec.size();
     say(&format!(
-        "requests {requests} on {} connections over {} s, with {acts} faults",
+        "seeds    only {requests} appends and simple reads, without tags or conditions, on {} connections over {} s, with {acts} faults",
         spec.clients.len(),
         spec.settings.faults_ms / 1_000
     ));
-    let outcome = everything::run(&spec, &Options { mutants: mutants.clone(), keeps_events: true });
-    let differences = replay::differences(&record, &outcome.events, MOST_DIFFERENCES);
-    say(&format!(
-        "replay   {}",
-        if differences.is_empty() { "matches the record" } else { "differs from the record:" }
-    ));
-    differences.iter().for_each(|line| say(&format!("         {line}")));
     let quiet = Options { mutants: mutants.clone(), keeps_events: false };
     let runs = std::iter::once(spec.clone())
-        .chain((1..=args.seeds).map(|seed| replay::around(&spec, seed)));
+        .chain((1..=args.seeds).map(|seed| variations::around(&spec, seed)));
     let mut seen = BTreeSet::new();
     let progress = bar(args.seeds + 1, "runs");
     for run in runs {
@@ -79,7 +78,7 @@ pub(super) fn reproduce(args: &ReproduceArgs) -> Result<u8, Wrong> {
     }
     progress.finish_and_clear();
     if seen.is_empty() {
-        say(&format!("seeds    no violation in {} variations of the run", args.seeds));
+        say(&format!("         no violation in that run and {} variations of it", args.seeds));
     }
     Ok(verdict(broken))
 }
@@ -103,12 +102,11 @@ fn introduce(bundle: &Bundle) {
 }
 
 /// Checks the bundled data and returns the number of violations.
-fn look_at_data(bundle: &Bundle, record: &Record) -> u32 {
+fn look_at_data(bundle: &Bundle, record: &Record, log: &Log) -> u32 {
     if !bundle.has_data() {
         say("data     none");
         return 0;
     }
-    let log = bundle.log();
     say(&format!("data     {} events in {} partitions", log.events.len(), log.partitions.len()));
     let told = |found: Result<u64, Violation>, good: &str| match found {
         Ok(count) => {

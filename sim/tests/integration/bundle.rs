@@ -13,7 +13,7 @@ use uuid::Uuid;
 
 use crate::fixtures::{new_event, small};
 
-const DIR: &str = "/data";
+pub(crate) const DIR: &str = "/data";
 const OUT: &str = "/report.tar.zst";
 const APPENDS: u128 = 30;
 
@@ -41,24 +41,29 @@ async fn fill(host: &SimHost) -> Vec<Value> {
     ops
 }
 
+/// Returns a bundle of the data directory of `host`, which must be powered off.
+pub(crate) async fn pack(host: &SimHost, redact: Redaction) -> Vec<u8> {
+    let args = BundleArgs {
+        dir: DIR.to_owned(),
+        out: OUT.to_owned(),
+        data: BundleData::Full,
+        redact,
+        server: None,
+        config: None,
+        log_file: None,
+        log: "1MiB".parse().expect("a size"),
+    };
+    assert_eq!(run_debug_bundle(&host.boot(), &args).await.expect("stdout is open"), 0);
+    host.current_image(OUT).expect("it was written")
+}
+
 #[test]
 fn debug_bundle_check_detects_an_acknowledged_event_missing_from_the_log() {
     let (packed, ops) = run(5, |host| async move {
         host.make_dir(Path::new(DIR));
         let ops = fill(&host).await;
         host.kill();
-        let args = BundleArgs {
-            dir: DIR.to_owned(),
-            out: OUT.to_owned(),
-            data: BundleData::Full,
-            redact: Redaction::Payloads,
-            server: None,
-            config: None,
-            log_file: None,
-            log: "1MiB".parse().expect("a size"),
-        };
-        assert_eq!(run_debug_bundle(&host.boot(), &args).await.expect("stdout is open"), 0);
-        (host.current_image(OUT).expect("it was written"), ops)
+        (pack(&host, Redaction::Payloads).await, ops)
     });
     let bundle = Bundle::read(&packed).expect("its hashes hold");
     let ops: Vec<Op> =

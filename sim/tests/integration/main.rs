@@ -12,6 +12,7 @@ mod mutants;
 mod recover;
 mod replica;
 mod reports;
+mod reproduce;
 mod seeds;
 mod settings;
 mod small_disks;

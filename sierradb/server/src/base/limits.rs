@@ -171,6 +171,13 @@ pub const LOGIN_LOG_INTERVAL: Duration = Duration::from_secs(60);
 /// Minimum size of the ring buffer that records requests for debug bundles.
 pub const OP_LOG_MIN_BYTES: u64 = 1 << 20;
 
+/// Maximum size of one request's arguments in the request log, after payloads have been replaced with hashes. A longer
+/// request is recorded without arguments.
+pub const OP_LOG_ARGUMENT_BYTES: usize = 1 << 20;
+
+/// How many values at the start of an encoded reply the request log searches for integers. Later ones are not recorded.
+pub const OP_LOG_REPLY_VALUES: usize = 16;
+
 /// The size of the ring buffer that records server events for debug bundles.
 pub const EVENT_RING_BYTES: u64 = 1 << 20;
 

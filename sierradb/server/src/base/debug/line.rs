@@ -37,16 +37,9 @@ impl Line {
     }
 
     pub(crate) fn text(&mut self, name: &str, text: &str) {
-        let is_plain = |byte: u8| byte >= b' ' && byte != b'"' && byte != b'\\';
-        if text.bytes().all(is_plain) {
-            self.put(name, format_args!("\"{text}\""));
-        } else {
-            self.put(name, serde_json::Value::from(text));
-        }
-    }
-
-    pub(crate) fn hash(&mut self, name: &str, hash: u64) {
-        self.put(name, format_args!("\"{hash:016x}\""));
+        self.put(name, "");
+        // Writing into a String cannot fail.
+        quote(&mut self.text, text).unwrap_or_default();
     }
 
     /// Writes a UUID field, or null for `None`.
@@ -83,7 +76,8 @@ impl Line {
         });
     }
 
-    fn array<T>(
+    /// Writes a field that is an array. `put` writes each item as JSON.
+    pub(super) fn array<T>(
         &mut self,
         name: &str,
         items: impl IntoIterator<Item = T>,
@@ -109,6 +103,15 @@ impl Line {
     }
 }
 
+/// Appends `text` to `json` as a JSON string.
+pub(super) fn quote(json: &mut String, text: &str) -> std::fmt::Result {
+    if text.bytes().all(|byte| byte >= b' ' && byte != b'"' && byte != b'\\') {
+        json.extend(["\"", text, "\""]);
+        return Ok(());
+    }
+    write!(json, "{}", serde_json::Value::from(text))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -123,12 +126,10 @@ mod tests {
         line.ids("ids", [Uuid::nil()]);
         line.numbers("numbers", []);
         line.switch("on", true);
-        line.hash("hash", 255);
         let found: serde_json::Value = serde_json::from_str(&line.finish()).unwrap();
         let expected = serde_json::json!({
             "plain": "é{", "odd": "a\"b\\\n", "none": null, "list": [{ "n": 1 }, { "n": 2 }],
             "ids": ["00000000-0000-0000-0000-000000000000"], "numbers": [], "on": true,
-            "hash": "00000000000000ff",
         });
         assert_eq!(found, expected);
     }

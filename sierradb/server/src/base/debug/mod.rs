@@ -7,9 +7,11 @@
 //! Invariants:
 //! - Recording never waits for the disk. Lines that do not fit into the buffer are dropped and counted.
 //! - A disk error stops the recording, but does not affect the rest of the server.
-//! - Payloads and metadata are recorded only by length and hash, and passwords are never recorded. An erasure clears
-//!   the request log.
+//! - Payloads, metadata and tags are recorded only by length and hash, and passwords are never recorded (see
+//!   [`arguments`]). An erasure clears the request log.
 
+pub(crate) mod arguments;
+mod grammar;
 pub(crate) mod line;
 pub(crate) mod op_log;
 pub(crate) mod purge;

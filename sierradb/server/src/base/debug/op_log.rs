@@ -10,6 +10,9 @@ use super::ring::Ring;
 /// The prefix of the request log's file names.
 pub(crate) const OPS: &str = "ops";
 
+/// The format version of a bundle's request log. After an upgrade, the log can begin with lines of version 1.
+pub(crate) const OPS_FORMAT: u64 = 2;
+
 /// The request log, shared by all connections.
 pub(crate) struct OpLog {
     ring: Ring,

@@ -17,7 +17,7 @@ use super::ask::{Answers, ask};
 use super::contents::Contents;
 use super::machine::describe;
 use crate::base::config::{self, Config, Kind, keys};
-use crate::base::debug::op_log::OPS;
+use crate::base::debug::op_log::{OPS, OPS_FORMAT};
 use crate::base::debug::{EVENTS, ring};
 use crate::base::limits::{ASK_TIMEOUT, DEBUG_GATHER_TIME, MAX_HASHED_BYTES};
 use crate::cli::flags::ServeFlags;
@@ -215,7 +215,7 @@ impl Bundle<'_> {
     }
 
     async fn add_rings(&mut self) -> Result<(), ArchiveError> {
-        for name in [EVENTS, OPS] {
+        for (name, format) in [(EVENTS, ring::FORMAT), (OPS, OPS_FORMAT)] {
             let member = format!("{name}.jsonl");
             let recorded = match ring::read(self.io, &self.dir, name).await {
                 Ok(recorded) => recorded,
@@ -224,7 +224,7 @@ impl Bundle<'_> {
                     continue;
                 }
             };
-            let mut text = format!("{}\n", json!({ "format": ring::FORMAT }));
+            let mut text = format!("{}\n", json!({ "format": format }));
             for mut line in recorded.lines() {
                 if let Some(filler) = &self.filler {
                     replace_hashes(&mut line, filler);
@@ -297,20 +297,26 @@ impl Bundle<'_> {
     }
 }
 
-/// Replaces the payload and metadata hashes in a request log line with the hashes of the filler bytes that redaction
-/// substitutes, so that the logged requests still match the redacted events.
+/// Replaces the hashes in a request log line with the hashes of the filler bytes that redaction substitutes, so that the
+/// logged requests still match the redacted events.
 fn replace_hashes(line: &mut Json, filler: &Filler) {
-    let events = line.get_mut("events").and_then(Json::as_array_mut);
-    for event in events.into_iter().flatten().filter_map(Json::as_object_mut) {
-        for (hash, len) in [("payload_xxh3", "payload_len"), ("metadata_xxh3", "metadata_len")] {
-            let len = event.get(len).and_then(Json::as_u64);
+    // Lines with `events` were written by 0.6.0 or earlier.
+    let places = [
+        ("args", "xxh3", "len"),
+        ("events", "payload_xxh3", "payload_len"),
+        ("events", "metadata_xxh3", "metadata_len"),
+    ];
+    for (list, hash, len) in places {
+        let items = line.get_mut(list).and_then(Json::as_array_mut);
+        for item in items.into_iter().flatten().filter_map(Json::as_object_mut) {
+            let len = item.get(len).and_then(Json::as_u64);
             let len = len
                 .and_then(|len| usize::try_from(len).ok())
                 .filter(|len| *len <= MAX_HASHED_BYTES);
-            let old = event.get(hash).and_then(Json::as_str);
+            let old = item.get(hash).and_then(Json::as_str);
             let old = old.and_then(|hash| u64::from_str_radix(hash, 16).ok());
             let new = len.zip(old).map(|(len, old)| format!("{:016x}", filler.hash_of(old, len)));
-            event.insert(hash.to_owned(), new.into());
+            item.insert(hash.to_owned(), new.into());
         }
     }
 }

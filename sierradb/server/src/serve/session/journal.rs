@@ -1,23 +1,23 @@
 //! Records each request and its outcome in the request log for debug bundles, if `debug.op_log_bytes` is set.
 //!
-//! Each line has enough to replay the request: the arrival time, arguments, outcome and assigned positions. Payloads
-//! and metadata are recorded only by length and hash. Commands that touch no events are recorded only by name, so
-//! passwords never appear. Tags and conditions are only counted, and write ids are left out.
+//! Each line has enough to replay the request: the arrival time, the arguments, the outcome, and the ids and positions
+//! that the server chose. The command table decides how arguments are recorded, so a new command needs no code here.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 
 use sierradb::AppendResult;
 use sierradb_io::Mono;
-use sierradb_protocol::command::{AnyCommand, AppendEvent, Command, EScan, EWrite, Spec};
-use sierradb_protocol::{ExpectedVersion, Range};
-use xxhash_rust::xxh3::xxh3_64;
+use sierradb_net::Dialect;
+use sierradb_protocol::command::{AnyCommand, Spec};
+use sierradb_protocol::parse_number;
 
+use crate::base::debug::arguments::put_arguments;
 use crate::base::debug::line::Line;
 use crate::base::debug::op_log::OpLog;
+use crate::base::limits::OP_LOG_REPLY_VALUES;
 use crate::serve::handler::Target;
 use crate::serve::session::Reply;
-use crate::serve::session::order::Touches;
 
 /// Records the requests of one connection. Unanswered requests are queued in order, one per pending reply.
 pub(crate) struct Journal {
@@ -37,10 +37,10 @@ impl Journal {
     }
 
     /// Logs the oldest unanswered request with the outcome of `reply`.
-    pub(crate) fn answered(&mut self, reply: &Reply, now: Mono) {
+    pub(crate) fn answered(&mut self, reply: &Reply, dialect: Dialect, now: Mono) {
         let Some((started, mut line)) = self.asked.pop_front() else { return };
         line.number("took_us", now.since(started).as_micros());
-        put_outcome(&mut line, reply);
+        put_outcome(&mut line, reply, dialect);
         self.log.write(self.client, started, line);
     }
 }
@@ -57,39 +57,15 @@ impl Drop for Journal {
 
 /// Starts the log line for `command`, with its partition and arguments.
 pub(crate) fn request(command: &AnyCommand, target: &Target) -> Line {
-    let mut line = refused(Some(command.spec()));
-    if let Touches::Write(partition) | Touches::Read(partition) = target.touches() {
+    let mut line = Line::new();
+    line.text("cmd", command.spec().name);
+    if let Target::Append(_, partition)
+    | Target::Transaction(_, Some(partition))
+    | Target::Read(partition) = target
+    {
         line.number("partition", partition.get());
     }
-    if let Target::Transaction(multi, _) = target {
-        line.id("key", multi.key);
-        put_events(&mut line, &multi.events);
-    }
-    if let AnyCommand::EScanFields(it) = command {
-        put_scan(&mut line, &it.scan);
-    }
-    if let AnyCommand::EWrite(write) = command {
-        put_write(&mut line, write, target);
-    }
-    let Some(command) = command.as_base() else { return line };
-    match command {
-        Command::EAppend(append) => {
-            line.id("key", append.partition_key);
-            put_events(&mut line, std::slice::from_ref(&append.event));
-        }
-        Command::EMAppend(append) => {
-            line.id("key", Some(append.partition_key));
-            put_events(&mut line, &append.events);
-        }
-        Command::EGet(get) => line.id("id", Some(get.event_id)),
-        Command::EScan(scan) => put_scan(&mut line, scan),
-        Command::EPScan(scan) => put_range(&mut line, scan.range, scan.count()),
-        Command::ESVer(version) => {
-            line.text("stream", version.stream_id.as_str());
-            line.id("key", version.partition_key);
-        }
-        _ => {}
-    }
+    put_arguments(&mut line, command);
     line
 }
 
@@ -100,54 +76,8 @@ pub(crate) fn refused(command: Option<&Spec>) -> Line {
         Some(command) => line.text("cmd", command.name),
         None => line.null("cmd"),
     }
+    line.text("omitted", "rejected");
     line
-}
-
-fn put_scan(line: &mut Line, scan: &EScan) {
-    line.text("stream", scan.stream_id.as_str());
-    line.id("key", scan.partition_key);
-    put_range(line, scan.range, scan.count());
-}
-
-/// Writes the first and last requested position, both inclusive, and the maximum event count.
-fn put_range(line: &mut Line, range: Range, count: u64) {
-    line.numbers("range", [range.first(), range.last(), count]);
-}
-
-fn put_write(line: &mut Line, write: &EWrite, target: &Target) {
-    if let Target::Append(key, _) = target {
-        line.id("key", Some(key.partition_key()));
-    }
-    line.switch("has_write_id", write.write_id.is_some());
-    line.number("conditions", write.conditions.len());
-    line.list("events", &write.events, |line, written| {
-        put_event(line, &written.event);
-        line.number("tags", written.tags.len());
-    });
-}
-
-fn put_events(line: &mut Line, events: &[AppendEvent]) {
-    line.list("events", events, put_event);
-}
-
-fn put_event(line: &mut Line, event: &AppendEvent) {
-    line.id("id", event.event_id);
-    line.text("stream", event.stream_id.as_str());
-    line.text("name", event.event_name.as_str());
-    match event.expected_version {
-        ExpectedVersion::Any => line.text("expected", "any"),
-        ExpectedVersion::Exists => line.text("expected", "exists"),
-        ExpectedVersion::Empty => line.text("expected", "empty"),
-        ExpectedVersion::Exact(version) => line.number("expected", version),
-    }
-    match event.timestamp_ms {
-        Some(timestamp_ms) => line.number("timestamp_ms", timestamp_ms),
-        None => line.null("timestamp_ms"),
-    }
-    line.number("payload_len", event.payload.len());
-    line.hash("payload_xxh3", xxh3_64(&event.payload));
-    line.number("metadata_len", event.metadata.len());
-    line.hash("metadata_xxh3", xxh3_64(&event.metadata));
 }
 
 fn put_positions(line: &mut Line, result: &AppendResult) {
@@ -158,7 +88,7 @@ fn put_positions(line: &mut Line, result: &AppendResult) {
 }
 
 /// Adds to the log line the request's outcome, and any sequences and versions that `reply` contains.
-fn put_outcome(line: &mut Line, reply: &Reply) {
+fn put_outcome(line: &mut Line, reply: &Reply, dialect: Dialect) {
     if let Reply::Failed(code, _) | Reply::Rejected(code, _) = reply {
         return line.text("outcome", code.as_str());
     }
@@ -179,8 +109,30 @@ fn put_outcome(line: &mut Line, reply: &Reply) {
         }),
         Reply::Position(Some(position)) => line.number("position", *position),
         Reply::Position(None) => line.null("position"),
-        Reply::Encoded(bytes) => line.number("reply_len", bytes.len()),
-        Reply::Long(long) => line.number("reply_len", long.bytes.len()),
+        Reply::Subscribed(prepared) => line.id("subscription", Some(prepared.id)),
+        Reply::Encoded(bytes) => put_encoded(line, bytes, dialect),
+        Reply::Long(long) => put_encoded(line, &long.bytes, dialect),
         _ => {}
     }
+}
+
+fn put_encoded(line: &mut Line, reply: &[u8], dialect: Dialect) {
+    line.number("resp", dialect.version());
+    line.number("reply_len", reply.len());
+    line.numbers("numbers", leading_numbers(reply));
+}
+
+/// Returns the integers of an encoded reply that precede its first nested array or map, such as a delivery number.
+fn leading_numbers(mut reply: &[u8]) -> impl Iterator<Item = u64> {
+    let values = (0..OP_LOG_REPLY_VALUES).map_while(move |nth| {
+        let header = reply.split_off(..=reply.iter().position(|byte| *byte == b'\n')?)?;
+        let (kind, text) = header.trim_ascii_end().split_first()?;
+        match (kind, parse_number(text)) {
+            (b':', number) => Some(number),
+            (b'*' | b'%', _) if nth > 0 => None,
+            (b'$', Some(len)) => reply.split_off(..usize::try_from(len).ok()? + 2).map(|_| None),
+            _ => Some(None),
+        }
+    });
+    values.flatten()
 }

@@ -225,11 +225,14 @@ impl Session {
     /// Queues a command for `EXEC`.
     fn queue(&mut self, command: AnyCommand, now: Mono) {
         let spec = command.spec();
+        let line = self.journal.is_some().then(|| journal::request(&command, &Target::Nothing));
         let queued = self.state.multi.as_mut().map_or(Ok(()), |multi| multi.queue(command));
         match queued {
             Ok(()) => {
                 let ticket = self.ticket(Some(spec), now);
-                self.note(|| journal::refused(Some(spec)), now);
+                if let Some(line) = line {
+                    self.note(|| line, now);
+                }
                 self.order.push(ticket, Work::Done(Reply::Queued));
             }
             Err(refusal) => self.reject((refusal.code(), refusal.to_string()), Some(spec), now),
@@ -471,7 +474,7 @@ impl Session {
             let Ticket { command, started, dialect, is_muted, may_block, stream_id } = ticket;
             self.tally(&mut tally, Outcome { command, started, ended: reply.ended() }, &reply);
             if let Some(journal) = &mut self.journal {
-                journal.answered(&reply, now);
+                journal.answered(&reply, dialect, now);
             }
             if self.shared.tuning.is_noted(now.0.saturating_sub(started.0))
                 && let Some(command) = command.filter(|_| !may_block)

@@ -40,7 +40,7 @@ fn a_restarted_node_applies_the_erasures_and_trims_that_it_missed() {
     };
     let request = format!("EERASE {}", (0..8).map(write).collect::<Vec<_>>().join(" "));
     call(&third, "EWRITE w EVENT sensor-1 E");
-    let traces = |unit: &Unit| ["Lovelace", "payload_xxh3"].map(|it| holds(&unit.dir(), it));
+    let traces = |unit: &Unit| ["Lovelace", r#""xxh3":"#].map(|it| holds(&unit.dir(), it));
     until(|| traces(&third) == [true; 2]);
     third.kill();
 

@@ -113,7 +113,7 @@ fn a_bundle_of_a_running_server_has_diagnostics_but_no_secrets() {
     assert_eq!(lines(&members, "events.jsonl")[1]["event"], "start");
 
     let ops = lines(&members, "ops.jsonl");
-    assert_eq!(ops[0]["format"], 1);
+    assert_eq!(ops[0]["format"], 2);
     let outcomes = ops[1..].iter().map(|op| format!("{} {}", op["cmd"], op["outcome"]));
     assert_eq!(
         outcomes.take(5).collect::<Vec<_>>(),
@@ -125,18 +125,19 @@ fn a_bundle_of_a_running_server_has_diagnostics_but_no_secrets() {
             r#""ESCAN" "ok""#
         ]
     );
-    assert_eq!(ops[5]["range"][2], 5);
+    assert_eq!(
+        ops[5]["args"],
+        serde_json::json!(["customer", "-", "+", "COUNT", "5", "FIELDS", "1", "payload"])
+    );
     let (first, second) = (&ops[2], &ops[3]);
-    assert_eq!(first["events"][0]["payload_xxh3"], second["events"][0]["payload_xxh3"]);
+    assert_eq!(first["args"][3]["xxh3"], second["args"][5]["xxh3"]);
     assert_eq!((&first["versions"][0], &second["versions"][0]), (&0.into(), &1.into()));
     // The bundle replaces each payload in the segments with filler bytes. The payload hash in its request log must be
     // the hash of that filler.
     let filler =
         members.iter().filter(|(name, _)| name.ends_with(".seg")).find_map(|(_, content)| {
             let hashes = |window: &[u8]| format!("{:016x}", xxh3_64(window));
-            content
-                .windows(PAYLOAD.len())
-                .find(|part| first["events"][0]["payload_xxh3"] == hashes(part))
+            content.windows(PAYLOAD.len()).find(|part| first["args"][3]["xxh3"] == hashes(part))
         });
     assert!(filler.is_some());
 }

@@ -10,9 +10,10 @@ use sierradb_io::{Prng, Stream};
 use sierradb_protocol::command::table;
 use tokio::io::{AsyncRead, AsyncWriteExt, ReadBuf};
 
+use super::journal::logged_arguments;
 use super::{CONTROL, PORT, Sandbox, settle};
 use crate::roles::monitor::compare::{
-    error_code, extend, json_of, pick, same, same_json, text, violation,
+    error_code, extend, field, json_of, pick, same, same_json, text, violation,
 };
 use crate::roles::monitor::figures::Figures;
 use crate::violation::{Checked, Violation};
@@ -35,6 +36,7 @@ pub(super) struct Connection {
 pub(super) struct Pending {
     pub(super) id: u64,
     command: Option<&'static str>,
+    request: String,
     started_us: u64,
     /// The command-specific fields expected in this request's line in the request log.
     pub(super) logged: Json,
@@ -155,7 +157,7 @@ impl Sandbox {
         self.sent.push(line.to_owned());
         let written = self.connection(id).stream.write_all(request.as_bytes()).await;
         written.map_err(|error| violation("sandbox/closed", format!("{line}: {error}")))?;
-        Ok(Pending { id, command, started_us, logged: json!({}) })
+        Ok(Pending { id, command, request: line.to_owned(), started_us, logged: json!({}) })
     }
 
     /// Waits for the next reply on a connection, and returns it with its length.
@@ -173,7 +175,10 @@ impl Sandbox {
     }
 
     /// Predicts the line in the request log for a request that has ended with `reply`.
-    pub(super) fn record(&mut self, pending: Pending, reply: &Json) {
+    pub(super) fn record(&mut self, mut pending: Pending, reply: &Json) {
+        if matches!(pending.command, Some("ESUB" | "EPSUB")) {
+            extend(&mut pending.logged, json!({ "subscription": reply }));
+        }
         let micros = self.clock.now_us() - pending.started_us;
         let outcome = error_code(reply).unwrap_or(if reply == "QUEUED" { "queued" } else { "ok" });
         self.log_request(pending, json!({ "outcome": outcome, "took_us": micros }));
@@ -183,6 +188,8 @@ impl Sandbox {
     pub(super) fn log_request(&mut self, pending: Pending, mut line: Json) {
         let t_us = self.process.started_wall_us + pending.started_us - self.process.started_us;
         extend(&mut line, json!({ "t_us": t_us, "conn": pending.id, "cmd": pending.command }));
+        let arguments = logged_arguments(&pending.request, text(field(&line, "outcome")));
+        extend(&mut line, arguments);
         extend(&mut line, pending.logged);
         self.requests.expected.push(line);
     }

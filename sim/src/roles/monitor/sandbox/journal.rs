@@ -1,16 +1,35 @@
 //! Advances the sandbox clock, and checks the server's debug journal: the request log and the `events` ring log.
 
 use serde_json::{Value as Json, json};
+use sierradb_protocol::AnyCommand;
+use xxhash_rust::xxh3::xxh3_64;
 
 use super::Sandbox;
 use super::clock::{MILLI, SECOND};
 use super::lifecycle::REQUEST_LOG_BYTES;
 use crate::disks::DIR;
 use crate::roles::monitor::compare::{ensure, extend, field, number, same, same_json, text};
+use crate::roles::words;
 use crate::violation::{Checked, Violation};
 
 /// The maximum delay before the server writes a buffered line to its debug journal.
 const WRITE_DELAY_US: u64 = 10 * MILLI;
+
+/// In the sandbox's requests, the word after each of these must be recorded by length and hash.
+const BEFORE_HASHED: [&str; 12] = [
+    "PAYLOAD",
+    "METADATA",
+    "ECHO",
+    "SETNAME",
+    "LIB-NAME",
+    "LIB-VER",
+    "ADDR",
+    "LADDR",
+    "USER",
+    "CLUSTER",
+    "HISTORY",
+    "HISTOGRAM",
+];
 
 /// The expected contents of the request log.
 #[derive(Debug, Default)]
@@ -134,6 +153,30 @@ impl Sandbox {
         let lines = self.ring("events")?;
         Ok(lines.iter().map(|it| parse(it)).filter(|line| field(line, "event") == kind).collect())
     }
+}
+
+/// Returns the fields in which the request log must describe the arguments of `request`.
+pub(super) fn logged_arguments(request: &str, outcome: &str) -> Json {
+    let command = AnyCommand::from_args(&words(request)).ok().filter(|_| outcome != "NOPERM");
+    let Some(command) = command else { return json!({ "omitted": "rejected" }) };
+    let words: Vec<String> =
+        command.to_args().iter().map(|it| String::from_utf8_lossy(it).into()).collect();
+    let logged = |(before, word): (&String, &String)| {
+        if BEFORE_HASHED.contains(&before.as_str()) || (before == "KILL" && word.contains(':')) {
+            json!({ "len": word.len(), "xxh3": format!("{:016x}", xxh3_64(word.as_bytes())) })
+        } else {
+            json!(word)
+        }
+    };
+    let mut args = words.iter().zip(words.iter().skip(1)).map(logged);
+    let subcommand = if command.spec().subcommands.is_empty() { None } else { args.next() };
+    let mut fields = subcommand.map_or_else(|| json!({}), |it| json!({ "subcommand": it }));
+    if request.contains("AUTH ") || request.starts_with("CONFIG SET") {
+        extend(&mut fields, json!({ "omitted": "secret" }));
+    } else {
+        extend(&mut fields, json!({ "args": args.collect::<Json>() }));
+    }
+    fields
 }
 
 fn parse(line: &str) -> Json {

@@ -7,7 +7,6 @@ use sierradb_io::sim::OpFault;
 use sierradb_io::{DiskOp, Prng};
 use sierradb_protocol::id::default_partition_key;
 use uuid::Uuid;
-use xxhash_rust::xxh3::xxh3_64;
 
 use super::clock::{MILLI, SECOND};
 use super::connection::Pending;
@@ -28,9 +27,8 @@ const STALL: Duration = Duration::from_millis(30);
 pub(super) struct Append {
     pub(super) line: String,
     stream: &'static str,
-    /// The expected `key` field of the append's request log line. `events` is the expected `events` field.
-    key: Option<String>,
-    events: Vec<Json>,
+    /// The id of each event, if the request has one.
+    events: Vec<Option<String>>,
 }
 
 pub(super) fn any_stream(draw: &mut Prng) -> &'static str {
@@ -46,7 +44,7 @@ fn id_of(event: &Seen) -> String {
 }
 
 impl Append {
-    /// Adds an event. `expected` is its expected version, as the request log shows it.
+    /// Adds an event. `expected` is its expected version.
     fn push(
         &mut self,
         draw: &mut Prng,
@@ -65,11 +63,7 @@ impl Append {
         line.extend(id.iter().map(|id| format!(" EVENT_ID {id}")));
         line.extend(timestamp_ms.map(|millis| format!(" TIMESTAMP {millis}")));
         self.line.push_str(&line);
-        self.events.push(json!({
-            "id": id, "stream": stream, "name": "Happened", "expected": expected, "timestamp_ms": timestamp_ms,
-            "payload_len": payload.len(), "payload_xxh3": format!("{:016x}", xxh3_64(payload.as_bytes())),
-            "metadata_len": metadata.len(), "metadata_xxh3": format!("{:016x}", xxh3_64(metadata.as_bytes())),
-        }));
+        self.events.push(id);
     }
 
     /// Creates an append of one small event with `EXPECTED_VERSION any`.
@@ -81,7 +75,7 @@ impl Append {
 
     fn many(stream: &'static str) -> Self {
         let key = key_of(stream);
-        Self { line: format!("EMAPPEND {key}"), stream, key: Some(key), ..Self::default() }
+        Self { line: format!("EMAPPEND {key}"), stream, ..Self::default() }
     }
 }
 
@@ -122,8 +116,7 @@ impl Sandbox {
     ) -> Result<Pending, Violation> {
         let mut pending = self.send(id, &append.line).await?;
         let partition = self.partition_of(append.stream);
-        pending.logged =
-            json!({ "partition": partition, "key": append.key, "events": append.events });
+        pending.logged = json!({ "partition": partition });
         Ok(pending)
     }
 
@@ -163,7 +156,7 @@ impl Sandbox {
         let (id, stream) = (self.any_connection(draw).await?, any_stream(draw));
         let append = self.draw_append(draw, stream, 200);
         self.store(id, &append, false).await?;
-        let has_ids = append.events.iter().all(|event| !field(event, "id").is_null());
+        let has_ids = append.events.iter().all(Option::is_some);
         if has_ids && draw.chance(1, 3) { self.store(id, &append, true).await } else { Ok(()) }
     }
 
@@ -203,8 +196,7 @@ impl Sandbox {
         }
         let mut pending = self.send(id, "EXEC").await?;
         let partition = self.partition_of(stream);
-        pending.logged =
-            json!({ "partition": partition, "key": key_of(stream), "events": append.events });
+        pending.logged = json!({ "partition": partition });
         self.acknowledged(pending, &append, false).await
     }
 
@@ -216,7 +208,7 @@ impl Sandbox {
         let (line, mut logged, expected) = match (draw.below(5), events.last()) {
             (0, newest) => {
                 let position = json!(newest.map(|it| it.version));
-                let logged = json!({ "stream": stream, "key": null, "position": position });
+                let logged = json!({ "position": position });
                 (format!("ESVER {stream}"), logged, Some(position))
             }
             (1, _) => {
@@ -229,21 +221,17 @@ impl Sandbox {
             // the event's position.
             (2, Some(event)) if event.payload.len() < 1_000 => {
                 let found = json!({ "partition": partition, "sequence": event.sequence, "version": event.version });
-                (
-                    format!("EGET {}", id_of(event)),
-                    json!({ "id": id_of(event), "found": [found] }),
-                    None,
-                )
+                (format!("EGET {}", id_of(event)), json!({ "found": [found] }), None)
             }
             (2 | 3, _) => {
                 let key = key_of(stream);
                 let line =
                     format!("ESCAN {stream} {first} {last} COUNT {count} PARTITION_KEY {key}");
-                (line, json!({ "stream": stream, "key": key, "range": [first, last, count] }), None)
+                (line, json!({}), None)
             }
             _ => {
                 let line = format!("EPSCAN {partition} {first} {last} COUNT {count}");
-                (line, json!({ "range": [first, last, count] }), None)
+                (line, json!({}), None)
             }
         };
         let mut pending = self.send(id, &line).await?;
@@ -252,7 +240,7 @@ impl Sandbox {
             extend(&mut logged, json!({ "partition": partition }));
         }
         if line.contains("SCAN") {
-            extend(&mut logged, json!({ "reply_len": len }));
+            extend(&mut logged, json!({ "resp": 3, "reply_len": len, "numbers": [] }));
         }
         pending.logged = logged;
         self.record(pending, &reply);
@@ -276,7 +264,7 @@ impl Sandbox {
         let append = self.draw_append(draw, stream, 200);
         self.store(CONTROL, &append, false).await?;
         let (reply, len) = self.reply(id).await?;
-        pending.logged = json!({ "reply_len": len });
+        pending.logged = json!({ "resp": 3, "reply_len": len, "numbers": [] });
         self.record(pending, &reply);
         same(
             "reply/eread",

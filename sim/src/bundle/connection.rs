@@ -1,0 +1,125 @@
+//! A connection of the replay, which gets exactly one reply for each request and discards push frames.
+
+use bytes::Bytes;
+use sierradb_io::{Io, Stream};
+use sierradb_protocol::command::Flag;
+use sierradb_protocol::{AnyCommand, Command, Value};
+
+use crate::roles::words;
+use crate::violation::{Checked, Violation};
+use crate::workload::stage::within_ms;
+use crate::workload::wire::{Broken, Wire};
+
+/// The client port of the simulated server.
+pub(super) const PORT: u16 = 9_090;
+
+/// A request without a reply after this long is a violation.
+const PATIENCE_MS: u64 = 120_000;
+
+pub(super) struct Connection {
+    wire: Wire<Box<dyn Stream>>,
+    /// The RESP version, if it is known.
+    resp: Option<u8>,
+    /// The requests since `MULTI`, while a transaction is open.
+    queue: Option<Vec<AnyCommand>>,
+}
+
+/// A request with its reply.
+pub(super) struct Exchange {
+    pub(super) command: AnyCommand,
+    /// For `EXEC`, the requests of its transaction.
+    pub(super) queued: Vec<AnyCommand>,
+    pub(super) reply: Value,
+    pub(super) reply_len: usize,
+}
+
+impl Exchange {
+    /// Returns the outcome in the terms of the request log.
+    pub(super) fn outcome(&self) -> &'static str {
+        match &self.reply {
+            Value::Error { code, .. } => code.as_str(),
+            Value::Simple(word) if word == "QUEUED" => "queued",
+            _ => "ok",
+        }
+    }
+}
+
+impl Connection {
+    pub(super) async fn open(io: &Io) -> Result<Self, Violation> {
+        let stream = io.net().connect("127.0.0.1", PORT).await;
+        let stream = stream.map_err(|error| broken(Broken::Ended(error.to_string())))?;
+        Ok(Self { wire: Wire::new(stream), resp: None, queue: None })
+    }
+
+    /// Sends a request in the RESP version `resp`, and waits for its reply.
+    pub(super) async fn ask(
+        &mut self,
+        command: AnyCommand,
+        resp: u8,
+    ) -> Result<Exchange, Violation> {
+        if self.queue.is_none() && self.resp.replace(resp) != Some(resp) {
+            self.call(&[words(&format!("HELLO {resp}"))]).await?;
+        }
+        let spec = command.spec();
+        let is_of_subscriptions = spec.flags.contains(&Flag::PubSub) && self.queue.is_none();
+        if is_of_subscriptions {
+            // The request may acknowledge frames, so the server must have sent them.
+            while within_ms(0, self.wire.next()).await.transpose().map_err(broken)?.is_some() {}
+        }
+        let reply = if is_of_subscriptions && spec.group == "pubsub" {
+            // Channels are confirmed with any number of push frames, so a `PING` marks their end.
+            let first = self.call(&[command.to_args(), words("PING")]).await?;
+            if first.text() != Ok("PONG") {
+                self.reply().await?;
+            }
+            first
+        } else {
+            self.call(&[command.to_args()]).await?
+        };
+        let mut exchange =
+            Exchange { command, queued: Vec::new(), reply, reply_len: self.wire.last_len() };
+        match (spec.name, exchange.outcome()) {
+            (_, "queued") => self.queue.get_or_insert_default().push(exchange.command.clone()),
+            ("MULTI", "ok") => self.queue = Some(Vec::new()),
+            ("EXEC", _) => exchange.queued = self.queue.take().unwrap_or_default(),
+            ("DISCARD", _) => self.queue = None,
+            ("HELLO" | "RESET", "ok") => (self.resp, self.queue) = (None, None),
+            _ => {}
+        }
+        Ok(exchange)
+    }
+
+    /// Discards the open transaction, if there is one.
+    pub(super) async fn discard(&mut self) -> Checked {
+        if self.queue.take().is_some() {
+            self.call(&[Command::Discard.to_args()]).await?;
+        }
+        Ok(())
+    }
+
+    async fn call(&mut self, requests: &[Vec<Bytes>]) -> Result<Value, Violation> {
+        self.wire.send(requests).await.map_err(broken)?;
+        self.reply().await
+    }
+
+    async fn reply(&mut self) -> Result<Value, Violation> {
+        loop {
+            let silent = || Violation::new("liveness", "stuck", "the server did not reply");
+            match within_ms(PATIENCE_MS, self.wire.next())
+                .await
+                .ok_or_else(silent)?
+                .map_err(broken)?
+            {
+                Value::Push(_) => {}
+                reply => return Ok(reply),
+            }
+        }
+    }
+}
+
+fn broken(error: Broken) -> Violation {
+    match error {
+        Broken::Ended(text) => Violation::new("liveness", "connection-ended", text),
+        Broken::Malformed(text) => Violation::new("wire", "malformed", text),
+    }
+}

@@ -1,0 +1,191 @@
+//! Drives the model of each consumer group with the successful `EGROUP` requests of a replay.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use sierradb_protocol::command::{EGroup, GroupCreate, GroupRead};
+use sierradb_protocol::reply::{EventRow, GroupBatch, GroupInfo, ParkedStream};
+use sierradb_protocol::{Delivery, GroupName, PartitionId, Value};
+
+use super::Judge;
+use crate::oracle::group::{Batch, GroupModel};
+use crate::violation::{Checked, Violation, require};
+use crate::workload::answer::{seen, unreadable};
+
+#[derive(Default)]
+pub(super) struct Group {
+    model: GroupModel,
+    /// The batches by partition and delivery number.
+    batches: BTreeMap<(u16, u64), Batch>,
+    /// The deliveries that have ended. Repeating their last request has no effect.
+    ended: BTreeSet<(u16, u64)>,
+    /// Whether the model has lost track of the group, after a violation or a batch whose events are unknown.
+    is_lost: bool,
+}
+
+impl Judge {
+    pub(super) fn group(&mut self, command: &EGroup, reply: &Value) -> Option<Checked> {
+        let name = command.group()?.to_string();
+        let mut group = match (command, self.groups.remove(&name)) {
+            (EGroup::Delete(_), _) => return None,
+            (EGroup::Create(create), None) => self.new_group(create),
+            (_, known) => known?,
+        };
+        group.model.clock_ms = Some(self.now_ms());
+        let checked = if group.is_lost { None } else { self.step(&mut group, command, reply) };
+        group.is_lost |= matches!(checked, Some(Err(_)));
+        self.groups.insert(name, group);
+        checked
+    }
+
+    pub(in crate::bundle) fn has_group(&self, name: &GroupName) -> bool {
+        self.groups.contains_key(name.as_str())
+    }
+
+    /// Returns the names of the groups whose models are up to date.
+    pub(in crate::bundle) fn group_names(&self) -> Vec<GroupName> {
+        let known = self.groups.iter().filter(|(_, group)| !group.is_lost);
+        known.filter_map(|(name, _)| GroupName::new(name).ok()).collect()
+    }
+
+    /// Checks from the replies to `EGROUP INFO` and `EGROUP PARKED` that a group has skipped no event.
+    pub(in crate::bundle) fn group_positions(
+        &self,
+        name: &GroupName,
+        info: &Value,
+        parked: &Value,
+    ) -> Checked {
+        let Some(Group { model, .. }) = self.groups.get(name.as_str()) else { return Ok(()) };
+        let parked = ParkedStream::read_all(parked).map_err(unreadable(parked))?;
+        let info = GroupInfo::read(info).map_err(unreadable(info))?;
+        info.partitions.iter().try_for_each(|it| {
+            model.check_position(&self.ghost, it.partition.get(), it.next, &parked)
+        })
+    }
+
+    /// Decodes the reply to `read`. The batch has no events if its rows do not identify them.
+    pub(in crate::bundle) fn batch(
+        &self,
+        read: &GroupRead,
+        reply: &Value,
+    ) -> Result<Option<Batch>, Violation> {
+        let batch = |it: Delivery, next, events| Batch {
+            partition: it.partition.get(),
+            number: it.number,
+            next,
+            events,
+        };
+        let Some(fields) = read.fields else {
+            let maps = GroupBatch::read(reply).map_err(unreadable(reply))?;
+            return Ok(
+                maps.map(|it| batch(it.delivery, it.next, it.events.iter().map(seen).collect()))
+            );
+        };
+        Ok(GroupBatch::read_rows(reply, fields).map_err(unreadable(reply))?.map(|rows| {
+            let stored = |row: &EventRow| match row.event_id {
+                Some(id) => self.stored(id),
+                None => self
+                    .ghost
+                    .events_from(rows.delivery.partition.get(), row.partition_sequence?)
+                    .next(),
+            };
+            batch(
+                rows.delivery,
+                rows.next,
+                rows.events.iter().filter_map(stored).cloned().collect(),
+            )
+        }))
+    }
+
+    fn new_group(&self, create: &GroupCreate) -> Group {
+        let mut model = GroupModel::default();
+        (model.lease_ms, model.has_tries) = (create.lease_ms, create.tries.is_some());
+        model.wanted.filter = create.filter.clone();
+        for partition in 0..self.partitions {
+            let mut listed = create.from.entries().iter();
+            let listed =
+                listed.find(|(it, _)| it.resolve(self.partitions) == Ok(PartitionId(partition)));
+            let start = listed
+                .map(|it| it.1)
+                .or(create.from.otherwise())
+                .unwrap_or_else(|| self.end_of(partition));
+            model.starts.insert(partition, (start, start));
+        }
+        Group { model, ..Group::default() }
+    }
+
+    fn step(&self, group: &mut Group, command: &EGroup, reply: &Value) -> Option<Checked> {
+        match command {
+            EGroup::Read(read) => {
+                group.model.reading(read.consumer.as_str());
+                let batch = self.batch(read, reply).transpose()?;
+                group.is_lost = batch.as_ref().is_ok_and(|it| it.events.is_empty());
+                (!group.is_lost).then(|| self.delivered(group, read, batch?, reply))
+            }
+            EGroup::Ack { delivery, next, .. }
+            | EGroup::Release { delivery, next, .. }
+            | EGroup::Park { delivery, sequence: next, .. } => {
+                Some(self.finished(group, command, *delivery, *next))
+            }
+            EGroup::Retry { stream, .. } => {
+                let from = stream.as_ref().and_then(|it| it.from_version).unwrap_or(0);
+                let stream =
+                    stream.as_ref().map(|it| (it.partition.get(), it.stream_id.to_bytes()));
+                let number = group.model.retrying(stream, from);
+                group.model.retried(number);
+                None
+            }
+            EGroup::Parked(_) => {
+                let listed = ParkedStream::read_all(reply).map_err(unreadable(reply));
+                Some(listed.and_then(|it| group.model.check_parked(&it, self.sent_ms)))
+            }
+            _ => None,
+        }
+    }
+
+    fn delivered(
+        &self,
+        group: &mut Group,
+        read: &GroupRead,
+        batch: Batch,
+        reply: &Value,
+    ) -> Checked {
+        if let (None, Ok(Some(maps))) = (read.fields, GroupBatch::read(reply)) {
+            self.events(&maps.events, &group.model.wanted)?;
+        }
+        group.model.delivered(&self.ghost, &batch, read.consumer.as_str(), self.sent_ms)?;
+        group.batches.insert((batch.partition, batch.number), batch);
+        Ok(())
+    }
+
+    fn finished(
+        &self,
+        group: &mut Group,
+        command: &EGroup,
+        delivery: Delivery,
+        next: u64,
+    ) -> Checked {
+        let Group { model, batches, ended, .. } = group;
+        let key = (delivery.partition.get(), delivery.number);
+        if ended.contains(&key) {
+            return Ok(());
+        }
+        let batch = batches.get(&key);
+        let batch = batch.ok_or_else(|| {
+            Violation::new("group", "invented", format!("nobody has received {delivery:?}"))
+        })?;
+        let ends = !matches!(command, EGroup::Ack { .. }) || next == batch.next;
+        ended.extend(ends.then_some(key));
+        require(model.finishing(batch, next, ends), "group", "replaced-accepted", || {
+            format!("{delivery:?}")
+        })?;
+        if let EGroup::Park { .. } = command
+            && let Some(event) = batch.events.iter().find(|it| it.sequence == next)
+        {
+            // The model trusts only parks of an earlier millisecond, but here the order of requests is certain.
+            model.parking(batch, event);
+            model.clock_ms = Some(self.now_ms().saturating_sub(1));
+            model.parked(batch);
+        }
+        model.finished(batch, next, self.sent_ms)
+    }
+}

@@ -1,0 +1,112 @@
+//! Replaces the values that the original server chose with those of the replay's server: ids, cursors and deliveries.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use sierradb_protocol::command::{EGroup, Profile};
+use sierradb_protocol::{AnyCommand, Command, Cursor, Delivery, PartitionId};
+
+use super::compare::acknowledged;
+use super::connection::Exchange;
+use super::judge::Judge;
+use super::record::Op;
+use crate::oracle::group::Batch;
+
+#[derive(Debug, Default)]
+pub(super) struct Translation {
+    /// The ids of events and subscriptions, by their recorded text.
+    ids: BTreeMap<Bytes, Bytes>,
+    /// The recorded `next` and the replay's batch, by group, recorded partition and recorded delivery number.
+    deliveries: BTreeMap<(String, PartitionId, u64), (u64, Batch)>,
+}
+
+impl Translation {
+    /// Returns the request to send, or the reason why there is none.
+    pub(super) fn request(
+        &self,
+        op: &Op,
+        mut command: AnyCommand,
+    ) -> Result<AnyCommand, &'static str> {
+        let has_succeeded = op.outcome == "ok";
+        match &mut command {
+            AnyCommand::CheckedHello(it) if has_succeeded => {
+                return Ok(Command::Hello(it.hello.clone()).into());
+            }
+            // The restored events have ids that were derived from the real write id, so this would not be a retry.
+            AnyCommand::EWrite(it)
+                if op.repeated
+                    && it.write_id.is_some()
+                    && !op.ids.iter().all(|id| self.ids.contains_key(id.as_bytes())) =>
+            {
+                return Err("repeats a write that is not in the record");
+            }
+            AnyCommand::EGroup(
+                EGroup::Ack { group, delivery, next }
+                | EGroup::Release { group, delivery, next }
+                | EGroup::Park { group, delivery, sequence: next, .. },
+            ) => {
+                match self.deliveries.get(&(group.to_string(), delivery.partition, delivery.number))
+                {
+                    Some((end, batch)) => {
+                        if (delivery.partition.get(), *end) != (batch.partition, batch.next) {
+                            *next = similar_position(batch, end.saturating_sub(*next));
+                        }
+                        *delivery = Delivery {
+                            partition: PartitionId(batch.partition),
+                            number: batch.number,
+                        };
+                    }
+                    None if has_succeeded => return Err("the replay has no such delivery"),
+                    None => {}
+                }
+            }
+            _ => {}
+        }
+        let mut words = command.to_args();
+        if let Some(ms) = Profile::of(&command).block_ms {
+            // The request is sent at the time of its original reply, when its wait was over.
+            let at = words.windows(2).rposition(|it| *it == ["BLOCK", &ms.to_string()]);
+            let at = at.map_or(words.len() - 1, |at| at + 1);
+            words.splice(at..=at, [Bytes::from_static(b"1")]);
+        }
+        for word in &mut words {
+            if let Some(own) =
+                self.ids.get(word).cloned().or_else(|| unsealed(word).filter(|_| has_succeeded))
+            {
+                *word = own;
+            }
+        }
+        Ok(AnyCommand::from_args(&words).unwrap_or(command))
+    }
+
+    /// Pairs the values in a reply with those in the record.
+    pub(super) fn learn(&mut self, op: &Op, exchange: &Exchange, judge: &Judge) {
+        let events = op.ids.iter().zip(acknowledged(&exchange.reply).into_iter().map(|(id, _)| id));
+        let pairs = events.chain(op.subscription.iter().zip(exchange.reply.uuid()));
+        self.ids
+            .extend(pairs.map(|(recorded, own)| (recorded.clone().into(), own.to_string().into())));
+        if let AnyCommand::EGroup(EGroup::Read(read)) = &exchange.command
+            && let Some((delivery, next)) = op.delivery()
+            && let Ok(Some(batch)) = judge.batch(read, &exchange.reply)
+        {
+            self.deliveries.insert(
+                (read.group.to_string(), delivery.partition, delivery.number),
+                (next, batch),
+            );
+        }
+    }
+}
+
+/// Returns the sequence that leaves about `left` events of `batch` unfinished. A server is free to deliver the partitions
+/// in another order, and the worker then treats its batch as it treated the recorded one.
+fn similar_position(batch: &Batch, left: u64) -> u64 {
+    let done = batch.events.len().saturating_sub(usize::try_from(left).unwrap_or(usize::MAX));
+    batch.events.get(done).map_or(batch.next, |it| it.sequence)
+}
+
+/// If `word` is a cursor, returns it without the seal that ties it to the original database.
+fn unsealed(word: &[u8]) -> Option<Bytes> {
+    let mut cursor = Cursor::from_word(word)?;
+    cursor.next.pop_if(|last| *last >> 63 == 1)?;
+    Some(cursor.to_string().into())
+}
