@@ -7,7 +7,7 @@ use sierradb_io::sim::{SimHost, run};
 use sierradb_io::{Io, Prng, Stream};
 use sierradb_protocol::command::{Argument, ArgumentKind};
 use sierradb_protocol::reply::{Fields, GroupBatch};
-use sierradb_protocol::{AnyCommand, Value};
+use sierradb_protocol::{AnyCommand, KeyRule, Value};
 use sierradb_server::Server;
 use sierradb_server::bundle::Redaction;
 use sierradb_server::config::{self, ConfigFile, Machine, Sources};
@@ -179,7 +179,11 @@ fn every_entry_of_the_command_table_is_recorded_without_private_values_and_repla
         if NOT_REPLAYED.contains(&op.name().as_str()) || request.contains(&SECRET.into()) {
             continue;
         }
-        let sent = AnyCommand::from_args(request).unwrap().to_args();
+        let mut sent = AnyCommand::from_args(request).unwrap().to_args();
+        if let Some(at) = sent.iter().position(|it| it == "KEY") {
+            let key = KeyRule::Braces.key_of(&sent[at + 1]);
+            sent.splice(at..at + 2, words(&format!("PARTITION_KEY {key}")));
+        }
         let args = op.args.iter().flatten().map(|it| match it {
             Word::Text(text) => text.as_str(),
             Word::Hashed { .. } => PRIVATE,
@@ -203,7 +207,9 @@ fn requests_agree_with_older_data_and_with_the_values_that_the_server_chose() {
                 Fields::of(&reply).unwrap().get(name).unwrap().text().unwrap().to_owned()
             };
             let refused = client
-                .ask(&format!("EWRITE * KEY k CHECK TAG {PRIVATE} PREFIX a EVENT b{{k}} E"))
+                .ask(&format!(
+                    "EWRITE * KEY {PRIVATE}{{k}} CHECK TAG {PRIVATE} PREFIX a EVENT b{{k}} E"
+                ))
                 .await;
             assert!(matches!(refused, Value::Error { .. }));
             // Values that look like keywords must not make the request log misjudge the values after them.

@@ -6,7 +6,9 @@
 use std::fmt::Write;
 
 use bytes::Bytes;
+use sierradb_protocol::KeyRule;
 use sierradb_protocol::command::{AnyCommand, Argument, ArgumentKind};
+use uuid::Uuid;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::grammar::{Label, labels};
@@ -28,19 +30,21 @@ enum Sensitivity {
 enum Recorded<'a> {
     Text(&'a str),
     HashOf(&'a [u8]),
+    Key(Uuid),
 }
 
 /// Adds the fields `subcommand` and `args` to `line`, or `omitted` with the reason why there are no arguments.
-pub(crate) fn put_arguments(line: &mut Line, command: &AnyCommand) {
+pub(crate) fn put_arguments(line: &mut Line, command: &AnyCommand, rule: KeyRule) {
     let (spec, words) = (command.spec(), command.to_args());
     let subcommand = words.get(1).and_then(|word| spec.subcommand(word));
     if let Some(subcommand) = subcommand {
         line.text("subcommand", subcommand.name);
     }
     let words = words.get(1 + usize::from(subcommand.is_some())..).unwrap_or_default();
-    match recorded(subcommand.unwrap_or(spec).arguments, words) {
+    match recorded(subcommand.unwrap_or(spec).arguments, words, rule) {
         Ok(arguments) => line.array("args", arguments, |text, argument| match argument {
             Recorded::Text(word) => quote(text, word),
+            Recorded::Key(key) => write!(text, r#""{key}""#),
             Recorded::HashOf(word) => {
                 write!(text, r#"{{"len":{},"xxh3":"{:016x}"}}"#, word.len(), xxh3_64(word))
             }
@@ -52,6 +56,7 @@ pub(crate) fn put_arguments(line: &mut Line, command: &AnyCommand) {
 fn recorded<'a>(
     grammar: &'static [Argument],
     words: &'a [Bytes],
+    rule: KeyRule,
 ) -> Result<Vec<Recorded<'a>>, &'static str> {
     let labels = labels(grammar, words).ok_or("ambiguous")?;
     let (mut arguments, mut bytes) = (Vec::with_capacity(words.len()), 0);
@@ -59,6 +64,13 @@ fn recorded<'a>(
     for (word, label) in words.iter().zip(labels) {
         let sensitivity = match label {
             Label::Keyword => Sensitivity::Readable,
+            // The name of a key is not in the data, and it is often also a tag, so only its UUID is recorded.
+            Label::Value(argument) if argument.token == Some("KEY") => {
+                arguments.pop();
+                arguments
+                    .extend([Recorded::Text("PARTITION_KEY"), Recorded::Key(rule.key_of(word))]);
+                continue;
+            }
             Label::Value(argument) => sensitivity(argument, previous, word),
         };
         let text = match sensitivity {
@@ -84,7 +96,7 @@ fn sensitivity(argument: &Argument, previous: &[u8], word: &[u8]) -> Sensitivity
         ("username" | "password" | "rule" | "arg" | "value", _) => return Sensitivity::Secret,
         // A bundle's data has these names in clear text. Prefixes, patterns and key rules work only on the real names.
         ("stream_id" | "event_name" | "source=position" | "prefix" | "channel" | "pattern", _)
-        | (_, Some("PREFIX" | "KEY")) => true,
+        | (_, Some("PREFIX")) => true,
         ("event_id" | "partition_key" | "subscription_id" | "database_id" | "directory_id", _) => {
             true
         }

@@ -10,7 +10,7 @@ use sierradb::AppendResult;
 use sierradb_io::Mono;
 use sierradb_net::Dialect;
 use sierradb_protocol::command::{AnyCommand, Spec};
-use sierradb_protocol::parse_number;
+use sierradb_protocol::{KeyRule, parse_number};
 
 use crate::base::debug::arguments::put_arguments;
 use crate::base::debug::line::Line;
@@ -56,7 +56,7 @@ impl Drop for Journal {
 }
 
 /// Starts the log line for `command`, with its partition and arguments.
-pub(crate) fn request(command: &AnyCommand, target: &Target) -> Line {
+pub(crate) fn request(command: &AnyCommand, target: &Target, rule: KeyRule) -> Line {
     let mut line = Line::new();
     line.text("cmd", command.spec().name);
     if let Target::Append(_, partition)
@@ -65,7 +65,7 @@ pub(crate) fn request(command: &AnyCommand, target: &Target) -> Line {
     {
         line.number("partition", partition.get());
     }
-    put_arguments(&mut line, command);
+    put_arguments(&mut line, command, rule);
     line
 }
 

@@ -225,7 +225,10 @@ impl Session {
     /// Queues a command for `EXEC`.
     fn queue(&mut self, command: AnyCommand, now: Mono) {
         let spec = command.spec();
-        let line = self.journal.is_some().then(|| journal::request(&command, &Target::Nothing));
+        let line = self
+            .journal
+            .is_some()
+            .then(|| journal::request(&command, &Target::Nothing, self.shared.database.key_rule()));
         let queued = self.state.multi.as_mut().map_or(Ok(()), |multi| multi.queue(command));
         match queued {
             Ok(()) => {
@@ -402,7 +405,10 @@ impl Session {
         let mut before = self.ticket(Some(spec), now);
         before.stream_id = profile.stream_id.cloned();
         before.may_block = profile.may_block;
-        self.note(|| journal::request(&command, &target), now);
+        if let Some(journal) = &mut self.journal {
+            journal
+                .asked(journal::request(&command, &target, self.shared.database.key_rule()), now);
+        }
         let sets_replies =
             matches!(command.as_base(), Some(Command::Client(ClientCommand::Reply(_))));
         let replies_before = self.state.replies;
