@@ -30,9 +30,14 @@ pub(crate) async fn read<F: Future<Output = Result<EventBatch, ReadError>>>(
             Err(error) if found.events.is_empty() => return Err(error),
             Err(_) => return Ok(found), // `has_more` is set, so the next read reports the error
         };
-        let (count, bytes) = (batch.events.len(), batch.events.iter().map(EventRecord::data_len));
+        let (count, bytes) =
+            (batch.events.len(), batch.events.iter().map(EventRecord::data_len).sum());
+        // A chunk's first event is read whatever its size, but only the first event of the result may exceed the limit.
+        if bytes > rest.max_bytes && !found.events.is_empty() {
+            return Ok(found);
+        }
         rest.max_events = rest.max_events.saturating_sub(count);
-        rest.max_bytes = rest.max_bytes.saturating_sub(bytes.sum());
+        rest.max_bytes = rest.max_bytes.saturating_sub(bytes);
         let last = batch.events.last().map(place);
         found.has_more = batch.has_more;
         found.events.extend(batch.events);
@@ -77,7 +82,7 @@ mod tests {
             stream_id: Bytes::new(),
             event_name: Bytes::new(),
             metadata: Bytes::new(),
-            payload: Bytes::new(),
+            payload: Bytes::from_static(b"ten bytes."),
             extensions: Bytes::new(),
         }
     }
@@ -93,6 +98,9 @@ mod tests {
                 |range| {
                     let io = &io;
                     async move {
+                        let fitting = (range.max_bytes / event(0).data_len()).max(1);
+                        let range =
+                            ReadRange { max_events: range.max_events.min(fitting), ..range };
                         let all: Vec<u64> = (range.start..=range.end.min(999)).collect();
                         let shown: Vec<u64> = match range.direction {
                             Direction::Forward => {
@@ -111,6 +119,14 @@ mod tests {
             let batch = batch.await.unwrap();
             (batch.events.iter().map(|event| event.partition_sequence).collect(), batch.has_more)
         })
+    }
+
+    #[test]
+    fn byte_limit_also_applies_to_the_first_event_of_a_later_chunk() {
+        let count = PIECE_EVENTS;
+        let range =
+            ReadRange { max_bytes: count * event(0).data_len() + 1, ..ReadRange::from(0, 100) };
+        assert_eq!(read_with(Duration::ZERO, range), ((0..count as u64).collect(), true));
     }
 
     #[test]
