@@ -107,6 +107,16 @@ pub(crate) struct ColdNeed {
 }
 
 impl ColdNeed {
+    /// Moves each search past the events that `facts` has cleared. All searches share one pass from their earliest
+    /// start, so a start that stayed behind would use up every later pass on the same events.
+    pub(crate) fn skip_searched(&mut self, facts: &Facts) {
+        for (nth, search) in &mut self.searches {
+            if let Some(&Searched::ClearUntil(sequence)) = facts.searches.get(nth) {
+                search.start = search.start.max(sequence);
+            }
+        }
+    }
+
     /// Merges the disk reads that `other` requests into this request.
     pub(crate) fn with(mut self, other: Self) -> Self {
         self.streams.extend(other.streams);

@@ -56,6 +56,9 @@ impl Waiting {
     /// Requests a disk read for `need` plus all data that this append requested earlier. If each request replaced the
     /// previous one, two requests could alternate forever without both being satisfied.
     fn ask_for(&mut self, need: ColdNeed) {
+        if let (Some(earlier), Some(facts)) = (&mut self.need, &self.facts) {
+            earlier.skip_searched(facts);
+        }
         let all = Some(self.need.iter().cloned().fold(need, ColdNeed::with));
         self.is_read &= self.facts.take().is_none() && all == self.need;
         self.need = all;

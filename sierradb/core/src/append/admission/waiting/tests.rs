@@ -2,13 +2,14 @@ use std::cell::Cell;
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use sierradb_protocol::{ExpectedVersion, StreamId};
+use sierradb_protocol::{ExpectedVersion, Selector, StreamId};
 use uuid::Uuid;
 
 use super::*;
 use crate::append::admission::AdmissionLimits;
 use crate::append::health::Health;
 use crate::append::overlay::{Head, StreamName};
+use crate::append::planner::conditions::{SearchNeed, Searched};
 use crate::append::planner::{PlanStart, Planner};
 use crate::base::transaction::{NewEvent, Transaction};
 use crate::index::lookup::FoundStream;
@@ -202,4 +203,24 @@ fn new_appends_queue_behind_appends_waiting_for_capacity() {
     assert_eq!((admission.waiting_count(), admission.in_flight_count()), (2, 1));
     assert!(second.now_or_never().is_none());
     drop((first, third));
+}
+
+#[test]
+fn a_condition_that_needs_no_further_search_does_not_hold_back_the_others() {
+    let need = |conditions: &[usize], start| {
+        let search = SearchNeed { selector: Selector::new(), key: None, start };
+        ColdNeed {
+            searches: conditions.iter().map(|nth| (*nth, search.clone())).collect(),
+            ..ColdNeed::default()
+        }
+    };
+    let mut admission = admission(10);
+    let _append = submit(&mut admission, &view(), 1, 0);
+    let waiting = &mut admission.waiting[0];
+    waiting.ask_for(need(&[0, 1], 0));
+    let searches = [0, 1].map(|nth| (nth, Searched::ClearUntil(50))).into();
+    waiting.facts = Some(Facts { searches, ..Facts::default() });
+    // The tags in memory have ruled out the remaining events for condition 0.
+    waiting.ask_for(need(&[1], 50));
+    assert_eq!(admission.take_needs(1)[0].2.searches, need(&[0, 1], 50).searches);
 }
