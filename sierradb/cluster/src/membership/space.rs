@@ -65,20 +65,28 @@ impl Shared {
         let buckets = |is_it: fn(&ReplicaHandle) -> bool| {
             handles.iter().filter(|it| is_it(it)).map(|it| it.log.bucket_id()).collect()
         };
+        let grant = |it: &Arc<ReplicaHandle>| {
+            let status = it.status();
+            let is_refusing = status.leadership.leader == it.id && it.log.has_quorum_refusal();
+            is_refusing.then_some((it.log.bucket_id(), status.last_index))
+        };
         DiskTrouble {
             shortage: self.database.disk_shortage(),
             out_of_space: buckets(|it| it.log.is_out_of_space()),
             stuck: buckets(|it| it.status().is_stuck),
+            reserve_grants: handles.iter().filter_map(grant).collect(),
         }
     }
 
-    /// Tells a replica which voters are low on disk space, and makes it refuse appends if full disks leave the bucket
-    /// without a majority.
+    /// Tells a replica which voters are low on disk space and which entries may use the reserve. Makes it refuse appends
+    /// if full disks leave the bucket without a majority.
     pub(super) fn share_space(&self, handle: &ReplicaHandle, reports: &Reports) {
         let (bucket_id, voters) = (handle.log.bucket_id(), handle.members().voters);
         let disk_of = |id: &u64| reports.of(node_of(*id)).map(|it| &it.disk);
         let is_short = |id: &&u64| disk_of(id).is_some_and(|it| it.shortage.is_some());
         handle.set_short_voters(voters.iter().filter(is_short).copied().collect());
+        let grants = voters.iter().filter_map(|id| disk_of(id)?.reserve_grants.get(&bucket_id));
+        handle.log.grant_reserve(grants.max().copied().unwrap_or(0));
         let up = || voters.iter().filter(|id| self.is_up(node_of(**id)));
         let full = up().filter_map(disk_of).filter(|it| it.out_of_space.contains(&bucket_id));
         let full: Vec<_> = full.filter_map(|it| it.shortage).collect();

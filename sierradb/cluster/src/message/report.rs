@@ -33,6 +33,9 @@ pub(crate) struct DiskTrouble {
     pub(crate) out_of_space: Vec<u16>,
     /// The buckets whose replicas have stored nothing for a long time, although entries are waiting.
     pub(crate) stuck: Vec<u16>,
+    /// The last log index of each bucket in which this node leads and refuses appends because a majority is full. The
+    /// voters may use their reserve for the entries up to it.
+    pub(crate) reserve_grants: BTreeMap<u16, u64>,
 }
 
 /// A replica that the reporting node holds.
@@ -171,7 +174,12 @@ mod tests {
         let members = Membership::first(vec![1, 2, 3]);
         let old = (7_u64, 9_u64, vec![Held { bucket_id: 2, id: 1, members, lead: None }]);
         let log_bytes = BTreeMap::from([(2, 1 << 40)]);
-        let disk = DiskTrouble { shortage: Some((1, 2)), out_of_space: vec![2], stuck: vec![2] };
+        let disk = DiskTrouble {
+            shortage: Some((1, 2)),
+            out_of_space: vec![2],
+            stuck: vec![2],
+            reserve_grants: [(2, 9)].into(),
+        };
         let new = Report { life: 7, table_version: 9, replicas: old.2.clone(), log_bytes, disk };
         let middle = (old.clone(), new.log_bytes.clone());
         let bytes = postcard::to_extend(&middle, Vec::new()).unwrap();

@@ -177,7 +177,7 @@ impl LogWriter {
         match self.patience {
             Patience::Handles => admission.is_urgent_after(self.last_index()),
             Patience::HandlesAndSpace => {
-                admission.space.quorum_refusal.is_some()
+                last_index <= admission.space.last_granted_index
                     && last_index > self.bucket.known_commit.load(Ordering::Relaxed)
             }
         }

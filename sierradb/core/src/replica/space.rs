@@ -2,7 +2,8 @@
 //!
 //! When free space drops to the [floor](crate::directory::reserve), a replica stops writing its log and compacts
 //! segments. If that happens to a majority of the voters, the leader refuses appends. The voters then use reserved
-//! space to store the entries in flight, because those must commit before a new retention rule can.
+//! space to store the entries in flight, because those must commit before a new retention rule can. The leader names
+//! the last such entry. A voter that decided for itself could fill its disk before the leader has begun to refuse.
 
 use std::sync::atomic::Ordering;
 
@@ -19,9 +20,19 @@ impl ReplicaLog {
 
     /// Sets or clears the error that appends fail with while too few voters have disk space to form a majority.
     pub fn set_quorum_refusal(&self, refusal: Option<AppendError>) {
-        let (bucket, is_refused) = (&self.shared.bucket, refusal.is_some());
-        bucket.admission().space.quorum_refusal = refusal;
-        if is_refused {
+        self.shared.bucket.admission().space.quorum_refusal = refusal;
+    }
+
+    /// Returns whether appends are refused because too few voters have disk space.
+    pub fn has_quorum_refusal(&self) -> bool {
+        self.shared.bucket.admission().space.quorum_refusal.is_some()
+    }
+
+    /// Lets the uncommitted entries up to `index` use the reserve. This replaces any earlier grant.
+    pub fn grant_reserve(&self, index: u64) {
+        let bucket = &self.shared.bucket;
+        let before = std::mem::replace(&mut bucket.admission().space.last_granted_index, index);
+        if index > before {
             bucket.reserve.changed.notify_waiters();
         }
     }

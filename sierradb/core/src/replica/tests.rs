@@ -16,6 +16,7 @@ mod aside;
 mod changes;
 mod erased;
 mod pages;
+mod reserve;
 mod seal;
 mod vote;
 

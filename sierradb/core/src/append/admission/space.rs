@@ -12,6 +12,8 @@ use crate::base::transaction::Transaction;
 pub(crate) struct Space {
     /// The error to return while a majority of the bucket's voters is out of disk space.
     pub(crate) quorum_refusal: Option<AppendError>,
+    /// The last entry that a replica may store in the reserve, or 0 while its leader accepts appends.
+    pub(crate) last_granted_index: u64,
     /// Whether more than half of the reserved disk space is used.
     pub(crate) is_half_used: bool,
     /// Whether the trimmed events that are still in their undo grace period would fill a segment. If so, further trims

@@ -145,6 +145,9 @@ fn cluster_with_full_disks_accepts_appends_again_after_a_retention_rule_is_set()
         eventually("the refusal", || {
             append(&units[0], 100_000, 4_000).err().filter(|it| it.starts_with("MISCONF"))
         });
+        for unit in units.iter().filter(|it| it.disk.is_some()) {
+            assert!(free_bytes(unit) > RESERVE_BYTES / 4, "appends have used the reserve");
+        }
         eventually("the rule", || {
             units[0].ask(&[], "ERETAIN SET sensor- AGE 1").filter(|it| matches!(it, Reply::Text(_)))
         });
