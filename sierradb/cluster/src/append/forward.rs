@@ -144,8 +144,8 @@ impl ForwardedAppend {
     pub(crate) fn end_outrun(&mut self, outrun: &[(usize, u16)]) {
         for (number, partition_id) in outrun.iter().copied() {
             self.left.retain(|open| open.number != number);
-            // Report `Outrun` even if the last attempt hit corruption. The append has not waited for the repair, so a
-            // retry by the client may succeed.
+            // Report `Outrun` even if the last attempt hit corruption. Corruption is reported only at the append's
+            // deadline, to allow time for a repair. This append ends earlier, so the client's retry may succeed.
             self.answers.give(number, Err(AppendError::Outrun { partition_id }));
         }
     }

@@ -1,12 +1,13 @@
-//! The voters and learners of a bucket. A membership log entry replaces both sets.
+//! The voters and learners of a bucket. A membership log entry replaces both sets, and may also contain the cluster's
+//! node table.
 //!
 //! The body of such an entry, little endian:
 //!
 //! | Off | Size | Field | | Off | Size | Field |
 //! |--:|--:|---|---|--:|--:|---|
 //! | 0 | 8 | index of this entry | | 28 | 2+2 | how many voters, how many learners |
-//! | 8 | 8 | index of the last entry with a table | | 32 | 8·n | their ids, each list ascending |
-//! | 16 | 8 | the voter added or removed, or 0 | | … | … | the table, if this entry has one |
+//! | 8 | 8 | index of the last entry with the node table | | 32 | 8·n | their ids, each list ascending |
+//! | 16 | 8 | the voter added or removed, or 0 | | … | … | the node table, if this entry has one |
 //! | 24 | 4 | number of this change | | | | |
 
 use bytes::{Buf, BufMut};

@@ -167,7 +167,8 @@ fn trims_are_compacted_only_after_the_grace_period_even_if_the_clock_jumps() {
 }
 
 #[test]
-fn compacted_segment_is_readable_after_erasure_index_loss_and_header_corruption() {
+fn compacted_segment_is_readable_after_erasing_events_deleting_its_index_and_corrupting_its_header()
+{
     simulated(1, async |mut world| {
         trim_most(&mut world).await;
         world.idle().await;
