@@ -30,9 +30,9 @@ impl<'a, T: IntoIterator<Item = &'a [u8]>> EventView<'a, T> {
 
     /// Writes the event without allocating: as an array of the fields selected by `row`, or as a map if `row` is
     /// `None`.
-    #[inline]
+    #[inline(always)] // a call would copy the whole view
     pub fn write<S: Sink + ?Sized>(self, row: Option<FieldList>, sink: &mut S) {
-        let Self { fields, tags, is_erased } = self;
+        let Self { ref fields, tags, is_erased } = self;
         match (row, is_erased) {
             (None, false) => fields.write_tagged(tags, sink),
             (None, true) => fields.write_erased(sink),

@@ -74,10 +74,13 @@ impl Entry {
             (self.owner(), self.encoded_from(wanted.start));
         let held = self.versions();
         (held.start.max(wanted.start)..held.end.min(wanted.end)).map(move |stream_version| {
-            let [event_id, transaction_id] = [(); 2].map(|()| Uuid::from_u128(rest.get_u128()));
-            let (partition_sequence, timestamp_ns) = (rest.get_u64_le(), rest.get_u64_le());
-            let lens = [(); 4].map(|()| usize::from(rest.get_u16_le()));
-            let [event_name, metadata, payload, extensions] = lens.map(|len| take(&mut rest, len));
+            // This runs for every event of a load. `array::map` and `Buf` are not inlined here in a release build.
+            let event_id = Uuid::from_bytes(take_array(&mut rest));
+            let transaction_id = Uuid::from_bytes(take_array(&mut rest));
+            let partition_sequence = u64::from_le_bytes(take_array(&mut rest));
+            let timestamp_ns = u64::from_le_bytes(take_array(&mut rest));
+            let mut lens = take(&mut rest, 4 * size_of::<u16>());
+            let mut field = || take(&mut rest, u16::from_le_bytes(take_array(&mut lens)).into());
             EventRef {
                 event_id,
                 partition_key,
@@ -87,10 +90,10 @@ impl Entry {
                 stream_version,
                 timestamp_ns,
                 stream_id,
-                event_name,
-                metadata,
-                payload,
-                extensions,
+                event_name: field(),
+                metadata: field(),
+                payload: field(),
+                extensions: field(),
                 body: &self.0,
             }
         })
@@ -150,6 +153,14 @@ pub(super) fn encode(event: &EventRef<'_>, out: &mut Vec<u8>, max_len: usize) ->
     true
 }
 
+#[inline(always)]
+fn take_array<const N: usize>(rest: &mut &[u8]) -> [u8; N] {
+    *take(rest, N).first_chunk().expect("the slice has N bytes")
+}
+
+#[inline(always)]
 fn take<'a>(rest: &mut &'a [u8], len: usize) -> &'a [u8] {
-    rest.split_off(..len).expect("an entry holds what its lengths say")
+    let (taken, after) = rest.split_at(len);
+    *rest = after;
+    taken
 }
