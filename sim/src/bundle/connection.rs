@@ -63,7 +63,7 @@ impl Connection {
         let spec = command.spec();
         let is_of_subscriptions = spec.flags.contains(&Flag::PubSub) && self.queue.is_none();
         if is_of_subscriptions {
-            // The request may acknowledge frames, so the server must have sent them.
+            // Read pending push frames first, because a request can only acknowledge frames that were sent.
             while within_ms(0, self.wire.next()).await.transpose().map_err(broken)?.is_some() {}
         }
         let reply = if is_of_subscriptions && spec.group == "pubsub" {

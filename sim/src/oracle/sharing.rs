@@ -218,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn checker_lets_a_node_lack_a_concurrent_acl_change_only_until_its_deadline() {
+    fn one_of_two_concurrent_acl_changes_may_be_missing_until_it_is_due_on_the_node() {
         let changes = [(Effect::Add(1), 10, Some(20)), (Effect::Add(2), 10, Some(30))];
         assert_eq!(judge(&changes, "user temp0 off ~grant-2", 0), None);
         assert_eq!(judge(&changes, "user temp0 off ~grant-2", 30).unwrap(), "sharing/lost");

@@ -33,8 +33,8 @@ pub(crate) struct DiskTrouble {
     pub(crate) out_of_space: Vec<u16>,
     /// The buckets whose replicas have stored nothing for a long time, although entries are waiting.
     pub(crate) stuck: Vec<u16>,
-    /// The last log index of each bucket in which this node leads and refuses appends because a majority is full. The
-    /// voters may use their reserve for the entries up to it.
+    /// Maps a bucket to its last log index, if this node leads it and refuses appends because most voters have full
+    /// disks. Voters may use their reserved disk space to store entries up to that index.
     pub(crate) reserve_grants: BTreeMap<u16, u64>,
 }
 

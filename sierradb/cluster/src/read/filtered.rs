@@ -15,8 +15,8 @@ use crate::message::read::{Question, Range, ReadReply};
 use crate::node::{Node, Shared};
 
 impl Node {
-    /// A linearizable [`Database::search`](sierradb::Database::search). The append times are 0 if the events come from
-    /// a node of an older release, which cannot happen once the feature `order` is enabled.
+    /// A linearizable [`Database::search`](sierradb::Database::search). `Matches::append_times_ns` holds zeros if the
+    /// answering node is too old to send them. That cannot happen once the database has the feature flag `order`.
     ///
     /// # Errors
     /// Fails with a [`ReadError`] if no replica can serve the read.

@@ -607,7 +607,7 @@ mod tests {
     }
 
     #[test]
-    fn idle_preallocation_in_later_segments_is_capped_by_free_space() {
+    fn idle_preallocation_after_the_first_segment_is_capped_by_free_space() {
         sierradb_io::sim::run(2, |host| async move {
             let io = host.boot();
             host.make_dir("/log");

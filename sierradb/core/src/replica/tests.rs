@@ -216,7 +216,10 @@ fn replica_does_not_report_a_torn_write_as_corruption_even_if_other_nodes_commit
         store(&log, Order { ticket: 1, entries, ..Order::default() }).await;
         host.kill();
         let path = Path::new(DIR).join("buckets/00000/0000000001.seg");
-        assert!(host.overwrite(&path, 4_096 + 1_024, &[0; 512]), "what power was lost for");
+        assert!(
+            host.overwrite(&path, 4_096 + 1_024, &[0; 512]),
+            "failed to zero a sector for the torn write"
+        );
         let io = host.boot();
         let report = verify(&io, Path::new(DIR), VerifyOptions::default(), &mut |_| {}).await;
         assert_eq!(report.unwrap().soundness, Soundness::Repairable);
