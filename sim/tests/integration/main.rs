@@ -16,4 +16,5 @@ mod reproduce;
 mod seeds;
 mod settings;
 mod small_disks;
+mod stalled;
 mod start;

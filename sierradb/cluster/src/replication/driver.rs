@@ -80,6 +80,8 @@ struct Fitness {
     stored: u64,
     /// Ticks for which writes have been pending and none has completed.
     stuck_ticks: u32,
+    /// The progress of lookups and of writes at the previous tick, if an append was waiting for a lookup.
+    progress: Option<(u64, u64)>,
     /// Whether this node has failed to read log entries that another replica needs.
     is_unreadable: bool,
 }
@@ -301,9 +303,12 @@ impl Driver {
             || (self.status.is_behind && self.reads.lacks(self.status.applied));
     }
 
-    /// Transfers leadership if this node cannot write, or cannot read entries that followers need.
+    /// Transfers leadership if this node cannot write, or cannot read what appends or followers need.
     fn leave_if_unfit(&mut self, successor: Option<u64>) {
-        let is_stuck = self.fitness.stuck_ticks > 0;
+        // If every append first needs a lookup, a stalled disk has no pending write.
+        let progress = self.handle.log.lookup_progress().map(|lookups| (lookups, self.stored));
+        let before = std::mem::replace(&mut self.fitness.progress, progress);
+        let is_stuck = self.fitness.stuck_ticks > 0 || (progress.is_some() && progress == before);
         // If the successor's disk is nearly full too, keep the leadership: retention needs a stable leader to free
         // space.
         let short = self.handle.short_voters();

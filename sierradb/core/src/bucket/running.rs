@@ -12,7 +12,7 @@
 use std::cell::OnceCell;
 use std::ops::{Range, RangeInclusive};
 use std::pin::pin;
-use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLockReadGuard};
 
 use futures_util::stream::{self, FuturesUnordered};
@@ -67,6 +67,10 @@ pub(crate) struct Bucket {
     /// Whether the store that owns this bucket has been dropped.
     pub(crate) is_dropped: AtomicBool,
     pub(crate) syncs: AtomicU64,
+    /// The number of appends whose stream heads or event ids are being looked up on disk.
+    looking_up: AtomicU64,
+    /// The number of such heads and ids whose lookup has finished.
+    looked_up: AtomicU64,
     pub(crate) scrubbed: Scrubbed,
     pub(crate) times: Times,
     pub(crate) reserve: Arc<Reserve>,
@@ -181,6 +185,8 @@ impl Bucket {
             closing: Shutdown::new(),
             is_dropped: AtomicBool::new(false),
             syncs: AtomicU64::new(0),
+            looking_up: AtomicU64::new(0),
+            looked_up: AtomicU64::new(0),
             scrubbed: Scrubbed::default(),
             times: Times::default(),
             reserve,
@@ -387,11 +393,31 @@ impl Bucket {
         self.segment_set.repairs.settled(segment).await;
     }
 
+    /// Returns the number of finished disk lookups, or `None` if no append waits for one. Searches for conditions do not
+    /// count, because they can take seconds on a healthy disk.
+    pub(crate) fn lookup_progress(&self) -> Option<u64> {
+        (self.looking_up.load(Ordering::Relaxed) > 0)
+            .then(|| self.looked_up.load(Ordering::Relaxed))
+    }
+
     async fn read_facts(
         &self,
         partition: PartitionId,
         need: &ColdNeed,
     ) -> Result<Facts, AppendError> {
+        self.looking_up.fetch_add(1, Ordering::Relaxed);
+        let facts = self.look_up(partition, need).await;
+        self.looking_up.fetch_sub(1, Ordering::Relaxed);
+        let mut facts = facts?;
+        if !need.searches.is_empty() && facts.ids.values().all(Option::is_none) {
+            let searched = Box::pin(self.search_for_conditions(partition, &need.searches)).await;
+            facts.searches = searched.map_err(AppendError::Read)?;
+        }
+        Ok(facts)
+    }
+
+    /// Looks up the stream heads and event ids of `need`.
+    async fn look_up(&self, partition: PartitionId, need: &ColdNeed) -> Result<Facts, AppendError> {
         let through_segment = self.segment_set.read().last_sealed();
         let mut facts = Facts { through_segment, ..Facts::default() };
         let head = async |stream_id: StreamId| {
@@ -401,6 +427,7 @@ impl Bucket {
         };
         let mut heads = pin!(together(need.streams.clone(), head));
         while let Some((stream_id, head)) = heads.next().await {
+            self.looked_up.fetch_add(1, Ordering::Relaxed);
             facts.streams.insert(stream_id, head.map_err(AppendError::Read)?);
         }
         let wanted = WantedPartition::Only(partition.get());
@@ -412,6 +439,7 @@ impl Bucket {
         let first = together(ids.next(), find);
         let mut finds = pin!(first.chain(together(ids, find)));
         while let Some((event_id, found)) = finds.next().await {
+            self.looked_up.fetch_add(1, Ordering::Relaxed);
             let found = found.map_err(AppendError::Read)?;
             let is_used = found.frame.is_some();
             facts.seen.extend(found.seen);
@@ -425,10 +453,6 @@ impl Bucket {
             if is_used {
                 return Ok(facts); // one stored id decides the outcome
             }
-        }
-        if !need.searches.is_empty() {
-            let searched = Box::pin(self.search_for_conditions(partition, &need.searches)).await;
-            facts.searches = searched.map_err(AppendError::Read)?;
         }
         Ok(facts)
     }

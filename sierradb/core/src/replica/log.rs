@@ -134,6 +134,11 @@ impl ReplicaLog {
         *self.shared.bucket.admission().health() == Health::Serving
     }
 
+    /// Returns a number that grows with each finished disk lookup, or `None` if no append waits for one.
+    pub fn lookup_progress(&self) -> Option<u64> {
+        self.shared.bucket.lookup_progress()
+    }
+
     /// Returns the recovered state of the log on the first call, and `None` afterwards.
     pub fn take_start(&self) -> Option<LogStart> {
         self.shared.lock().start.take()
