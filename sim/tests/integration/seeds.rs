@@ -43,6 +43,10 @@ const FIXED_REPLICAS: [(u64, &str); 3] = [
     ),
 ];
 
+/// Regression seeds for membership changes (`Lane::Members`).
+const FIXED_MEMBERS: [(u64, &str); 1] =
+    [(0x1ce, "an oracle counted a new voter in the majority that commits its promotion")];
+
 /// Regression seeds for the full-server simulation (`Lane::Everything`). These failures are kept as seeds because
 /// shrinking them into repro files takes too long.
 const FIXED_SERVERS: [(u64, &str); 3] = [
@@ -92,8 +96,9 @@ fn search(lane: Lane, long: u64) -> Option<Summary> {
 fn regression_seeds_pass() {
     let of_disks = FIXED.map(|(seed, bug)| (Lane::Disk, seed, bug));
     let of_replicas = FIXED_REPLICAS.map(|(seed, bug)| (Lane::Replica, seed, bug));
+    let of_members = FIXED_MEMBERS.map(|(seed, bug)| (Lane::Members, seed, bug));
     let of_servers = FIXED_SERVERS.map(|(seed, bug)| (Lane::Everything, seed, bug));
-    for (lane, seed, bug) in of_disks.into_iter().chain(of_replicas).chain(of_servers) {
+    for (lane, seed, bug) in [&of_disks[..], &of_replicas, &of_members, &of_servers].concat() {
         let campaign = Campaign::of(lane, seed, seed + 1);
         let lines = failures(&campaign, &run(&campaign, &|| true));
         assert!(lines.is_empty(), "{bug}: {}", lines.join("\n"));
