@@ -11,7 +11,7 @@ use sim::lane::replica::Seat;
 use crate::fixtures::{options, run_to, spec};
 use crate::full::append;
 
-const PAYLOAD_BYTES: usize = 100_000;
+const PAYLOAD_BYTES: usize = 10_000;
 
 /// Repeats an old append on a leader with a stalled disk. The leader must read the stored event, and writes nothing.
 async fn repeat_append(seat: Seat, done: &Cell<u64>) {
@@ -21,7 +21,7 @@ async fn repeat_append(seat: Seat, done: &Cell<u64>) {
     if node.id() == NodeId(1) {
         io.sleep(Duration::from_secs(5)).await;
         assert!(node.transfer(0, node.id()).await, "it leads");
-        for number in 0..6 {
+        for number in 0..60 {
             append(&node, &io, number, PAYLOAD_BYTES).await.expect("the disks are healthy");
         }
         io.sleep(Duration::from_secs(1)).await;
