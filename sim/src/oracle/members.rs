@@ -238,7 +238,7 @@ impl Members {
         let all =
             || self.changes.range((bucket, 0, 0)..=(bucket, u64::MAX, u64::MAX)).map(|(_, it)| it);
         let is_stored = |change: &Change, number| {
-            // A voter that the change adds takes no part in committing it.
+            // The quorum that commits a promotion does not include the promoted voter.
             let voters = || change.voters.iter().filter(|id| **id != change.changed_voter);
             let holders = voters().filter(|id| self.has_reached(**id, bucket, number));
             2 * holders.count() > voters().count()
