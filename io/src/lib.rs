@@ -8,6 +8,7 @@
 //! - `disk`, `net`, `clock`, `prng` and `task` define the traits. Each trait documents the contract that every
 //!   implementation must meet. `link` does the same for messages between cluster nodes.
 //! - `probe` provides the hooks through which the simulator observes the code and enables deliberate bugs.
+//! - `knob` declares limits that the simulator may lower.
 //! - `replace` replaces a small file atomically, `fill` completes short reads, and `map` is a hash map with a deterministic
 //!   iteration order. `limits` names the bounds of this crate.
 //!
@@ -28,6 +29,7 @@ mod clock;
 mod disk;
 mod fill;
 mod handle;
+mod knob;
 pub mod limits;
 mod link;
 mod map;
@@ -47,6 +49,7 @@ pub use disk::{
 };
 pub use handle::{Fut, Io};
 pub use indexmap::Equivalent;
+pub use knob::Knob;
 pub use link::{Class, ClusterLink, LinkEpoch, LinkEvent, NodeId, Proof, SendError};
 pub use map::{Map, map};
 pub use net::{Listener, Net, NetError, NetErrorKind, NetFut, Stream};

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use serde::{Deserialize, Serialize};
 use sierradb_io::{Site, sim};
 
-use crate::config::DiskSpec;
+use crate::config::{DiskSpec, Limits};
 use crate::lane::{disk, everything, group};
 use crate::roles::RoleKind;
 use crate::roles::table::Form;
@@ -175,20 +175,26 @@ impl Campaign {
 
     /// Describes the settings generated from a seed: sizes, limits and the fault class.
     pub fn settings(&self, seed: u64) -> String {
-        match self.lane {
+        let limits = match self.lane {
+            Lane::Everything => self.spec(seed).machine.limits,
+            Lane::Disk | Lane::Replica | Lane::Members => Limits::of_small_lane(seed),
+        };
+        let settings = match self.lane {
             Lane::Disk => format!("{:?}", DiskSpec::new(seed, &self.mutants)),
             Lane::Replica => format!("{:?}", group::spec(seed)),
             Lane::Members => group::changes::settings(seed),
             Lane::Everything => format!("{:?}", self.spec(seed).settings),
-        }
+        };
+        format!("{limits:?} limits, {settings}")
     }
 
     /// Runs one seed once.
     pub fn run_seed(&self, seed: u64) -> Outcome {
+        let limits = Limits::of_small_lane(seed);
         match self.lane {
-            Lane::Disk => run_disk(seed, &self.mutants, self.trace_lines),
-            Lane::Replica => group::run(seed, &self.mutants),
-            Lane::Members => group::changes::run(seed, &self.mutants),
+            Lane::Disk => limits.during(seed, || run_disk(seed, &self.mutants, self.trace_lines)),
+            Lane::Replica => limits.during(seed, || group::run(seed, &self.mutants)),
+            Lane::Members => limits.during(seed, || group::changes::run(seed, &self.mutants)),
             Lane::Everything => run_everything(&self.spec(seed), &self.mutants, self.trace_lines),
         }
     }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 use sierradb_io::Prng;
-use sierradb_io::sim::{SectorWrites, SimConfig, Survival};
+use sierradb_io::sim::{Knobs, SectorWrites, Seeded, SimConfig, Survival};
 
 use crate::workload::generate::PlacesSize;
 
@@ -106,6 +106,41 @@ pub fn least_knobs(seed: u64) -> &'static [&'static str] {
         (true, false) => EARLY_MERGES,
         (false, true) => &["replica.whole_piece"],
         (false, false) => &[],
+    }
+}
+
+/// Which of the product's constant limits (`knobs.rs` in each crate) a run lowers.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Limits {
+    /// All limits have their production values.
+    #[default]
+    Usual,
+    /// A quarter of the limits are small.
+    Mixed,
+    /// All limits have their least values.
+    Least,
+}
+
+impl Limits {
+    /// Chooses `Mixed` or `Least`, for the half of the runs whose machines vary `Io::knob`.
+    pub fn lowered(seed: u64) -> Self {
+        if Prng::new(seed ^ 0x6c69_6d69_7473).chance(1, 2) { Self::Least } else { Self::Mixed }
+    }
+
+    /// Chooses the limits for a seed of a lane other than `everything`.
+    pub fn of_small_lane(seed: u64) -> Self {
+        if SimConfig::swarm(seed).knobs == Seeded::On { Self::lowered(seed) } else { Self::Usual }
+    }
+
+    /// Runs the simulation of `seed` with these limits.
+    pub fn during<T>(self, seed: u64, simulation: impl FnOnce() -> T) -> T {
+        let knobs = match self {
+            Self::Usual => Knobs::Usual,
+            Self::Mixed => Knobs::Mixed(seed),
+            Self::Least => Knobs::Least,
+        };
+        knobs.during(simulation)
     }
 }
 

@@ -8,7 +8,7 @@ use sierradb_io::sim::{
     ClockConfig, DeadTasks, Latency, Metadata, SectorWrites, Seeded, SimConfig, Survival, Yields,
 };
 
-use crate::config::Trouble;
+use crate::config::{Limits, Trouble};
 use crate::nemesis::act::Scheduled;
 use crate::roles::Role;
 use crate::workload::generate::PlacesSize;
@@ -135,6 +135,8 @@ pub struct Machine {
     pub has_chaos: bool,
     /// Whether internal tunables get unusual values.
     pub has_knobs: bool,
+    /// Which constant limits are lowered.
+    pub limits: Limits,
     /// Whether tasks that call fsync run on the same thread as all other tasks.
     pub shares_thread: bool,
     /// Clock drift in parts per million.
@@ -158,6 +160,7 @@ impl Default for Machine {
             yield_one_in: 0,
             has_chaos: false,
             has_knobs: false,
+            limits: Limits::Usual,
             shares_thread: true,
             drift_ppm: 0,
             offset_ms: 0,

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use sierradb_io::Prng;
 
-use crate::config::Trouble;
+use crate::config::{Limits, Trouble};
 use crate::nemesis::act::{Act, Scheduled};
 use crate::nemesis::recipe::{self, Scene};
 use crate::roles::{self, RoleKind};
@@ -86,6 +86,11 @@ impl RunSpec {
             roles: Vec::new(),
             settings,
         };
+        if spec.machine.has_knobs && !is_crowded {
+            spec.machine.limits = Limits::lowered(seed);
+            // Small batches need many round trips, which would exceed the time bounds on the slowest network.
+            spec.settings.latency_max_ms = spec.settings.latency_max_ms.min(50);
+        }
         if !is_crowded || choices.roles.is_some() || draw.chance(1, 4) {
             roles::draw(&mut spec, choices.roles.as_deref());
         }
@@ -195,6 +200,7 @@ fn machine(seed: u64, trouble: Trouble) -> Machine {
         yield_one_in: pick(&mut draw, &[0, 2, 4, 16]),
         has_chaos: draw.chance(1, 2),
         has_knobs: draw.chance(1, 2),
+        limits: Limits::Usual,
         shares_thread: draw.chance(1, 2),
         drift_ppm: i32::try_from(draw.below(1_001)).unwrap_or(0) - 500,
         offset_ms: i64::try_from(draw.below(60_001)).unwrap_or(0) - 30_000,

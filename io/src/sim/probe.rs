@@ -10,6 +10,7 @@ use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 use super::clock::world_sleep;
 use super::config::{Seeded, SimConfig, TraceLevel};
 use super::host::HostShared;
+use super::knobs::Knobs;
 use super::num::{below, mix};
 use crate::{DiskOp, Fut, Prng, Probe, Site};
 
@@ -190,7 +191,8 @@ impl Probe for SimProbe {
     }
 
     fn knob(&self, site: Site, usual: u64, min: u64) -> u64 {
-        if self.host.config.least_knobs.contains(&site.name()) {
+        let are_least = self.host.config.knobs == Seeded::On && Knobs::current() == Knobs::Least;
+        if are_least || self.host.config.least_knobs.contains(&site.name()) {
             return min;
         }
         if self.host.config.knobs == Seeded::Off || !self.is_active(0x6b, site) {

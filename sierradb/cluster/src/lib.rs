@@ -27,6 +27,7 @@ mod backup;
 #[doc(hidden)]
 pub mod codecs;
 mod coordinator;
+mod knobs;
 pub mod limits;
 mod membership;
 mod message;

@@ -1,4 +1,6 @@
 //! Limits and timeouts of this crate.
+//!
+//! A count, size or threshold that changes neither a format nor a documented result belongs in `knobs.rs`.
 
 use std::time::Duration;
 
@@ -23,15 +25,6 @@ pub const ELECTION_TICKS: usize = 10;
 /// Ticks between a leader's heartbeats.
 pub const HEARTBEAT_TICKS: usize = 2;
 
-/// Maximum size of the entries in one Raft message. A single entry may be larger.
-pub const MAX_MESSAGE_BYTES: u64 = 256 << 10;
-
-/// Maximum number of append messages in flight to one replica.
-pub const MAX_INFLIGHT_MESSAGES: usize = 64;
-
-/// Maximum size of the committed entries that are applied at a time.
-pub const MAX_COMMITTED_BYTES: u64 = 8 << 20;
-
 /// If more than this many sent entries are uncommitted, a leader waits for them to commit before it sends the next
 /// batch of entries to its followers.
 pub const FEW_ENTRIES: u64 = 8;
@@ -45,36 +38,11 @@ pub const COMPANY_LESS: usize = 8;
 /// half the value they lose 10 %, and with twice the value 16 pipelining clients lose 10 %.
 pub const GATHER_TIME: Duration = Duration::from_millis(4);
 
-/// Maximum number of entry batches that a leader defers and merges for a follower that it does not need for the quorum.
-pub const OWED_ROUNDS: usize = 4;
-
 /// Maximum time for which a leader defers sending entries to a follower.
 pub const OWED_TIME: Duration = Duration::from_millis(20);
 
-/// A frame of Raft messages is sent once it reaches this size.
-pub const MAX_FRAME_BYTES: usize = 1 << 20;
-
 /// Maximum length of the `context` field of a Raft message.
 pub const MAX_CONTEXT_BYTES: usize = 32;
-
-/// Maximum number of messages in a replica's inbox. Further ones are dropped.
-pub const MAX_INBOX_MESSAGES: usize = 1024;
-
-/// Size in bytes of the recent log entries that are kept in memory for replicas that lag slightly.
-pub const RING_BYTES: u64 = 4 << 20;
-
-/// Size to which the in-memory cache of recent log entries shrinks once all replicas have those entries. It is small,
-/// so that freed memory is reused while still in the CPU cache.
-pub const RING_SPARE_BYTES: u64 = 64 << 10;
-
-/// Maximum number of queued disk reads for lagging replicas. Further ones are dropped, and Raft requests them again.
-pub const MAX_FETCHES: usize = 64;
-
-/// Number of bytes of log entries that a leader reads from disk at a time for a replica that is far behind.
-pub const FETCH_BYTES: u64 = 1 << 20;
-
-/// Maximum number of Raft requests that can wait for the same disk read.
-pub const FETCH_CONTEXTS: usize = 16;
 
 /// A leader whose disk has been slow, full or unreadable for this many ticks transfers leadership. A replica counts as
 /// lagging once no pending write has completed for this long, or a reader has waited this long for an entry.
@@ -87,21 +55,6 @@ pub const STUCK_TICKS: u32 = 100;
 /// How often a replica that is out of disk space asks for new removal notes (log records that erase or trim events).
 pub const PREVIEW_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Maximum number of removal notes (log records that erase or trim events) that a replica reads at once when it is out
-/// of disk space.
-pub const PREVIEW_NOTES: usize = 64;
-
-/// With this many log writes pending, a replica drops incoming entries, which the leader resends. A healthy disk never
-/// has more pending writes than there are messages in flight.
-pub const MAX_UNSTORED: usize = 2 * MAX_INFLIGHT_MESSAGES;
-
-/// Once the pending log writes reach this many bytes, a replica drops incoming entries, as with `MAX_UNSTORED`. The
-/// last accepted write may exceed the limit.
-pub const MAX_UNSTORED_BYTES: u64 = 32 << 20;
-
-/// Maximum number of message batches that wait for writes to become durable. Further messages are dropped.
-pub const MAX_HELD: usize = 1024;
-
 /// Ticks after which an unanswered read index request is retried.
 pub const READ_AGAIN_TICKS: u32 = 4;
 
@@ -111,28 +64,12 @@ pub const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 /// Time after which a read that this node serves for a peer stops and returns a partial result.
 pub const READ_WITHIN: Duration = Duration::from_secs(1);
 
-/// Number of events in the first chunk of a read that this node serves for a peer. The chunk size doubles after each
-/// chunk that is read within `PIECE_QUICK`.
-pub const PIECE_EVENTS: usize = 32;
-
 /// When serving a peer's read, a node doubles the chunk size after each chunk that it reads within this time.
 pub const PIECE_QUICK: Duration = Duration::from_millis(100);
 
 /// If a search that this node serves for a peer takes longer than [`READ_WITHIN`], the node searches only this many
 /// sequences instead of the whole range.
 pub const SLOW_SEARCH_EVENTS: u64 = 32;
-
-/// The most events that are read at a time from a node of an older release, to be filtered on this node.
-pub const UNFILTERED_EVENTS: usize = 1024;
-
-/// Maximum size of the events in one unfiltered read from an older release. A single event may be larger.
-pub const UNFILTERED_BYTES: usize = 1 << 20;
-
-/// Maximum number of appends in one forwarded batch.
-pub const PARCEL_APPENDS: usize = 256;
-
-/// Maximum size of a forwarded batch, measured as for the transaction limit. A larger transaction is sent alone.
-pub const PARCEL_BYTES: u64 = 1 << 20;
 
 /// Before retrying a batch, a node asks the leader whether the batch's appends, and up to this many appends queued
 /// after them, are stored.
@@ -166,10 +103,6 @@ pub const MEND_AGAIN: Duration = Duration::from_secs(1);
 /// Number of disk errors after which the repair of a corrupt segment gives up.
 pub const MEND_ATTEMPTS: u32 = 10;
 
-/// Maximum number of log entry fingerprints in one message. Comparing a longer range of entries requires several
-/// messages.
-pub const COMPARED_ENTRIES: usize = 4096;
-
 /// The timeouts of a replica's successive attempts to fetch log entry fingerprints from another node.
 pub const COMPARE_ANSWER_WAITS: [Duration; 4] =
     [TICK, Duration::from_millis(200), Duration::from_millis(500), CALL_TIMEOUT];
@@ -177,10 +110,6 @@ pub const COMPARE_ANSWER_WAITS: [Duration; 4] =
 /// If a replica cannot compare its log with a new leader's log within this time, it follows the leader without the
 /// comparison.
 pub const COMPARE_TIMEOUT: Duration = Duration::from_secs(3);
-
-/// Maximum number of a new leader's messages that are held during the log comparison. Further ones are dropped and
-/// later resent.
-pub const MAX_UNCHECKED_MESSAGES: usize = 64;
 
 /// After startup, local reads wait at most this long for the replica's log to be compared with the leader's log.
 pub const UNVERIFIED_WAIT: Duration = Duration::from_secs(5);
@@ -232,9 +161,6 @@ pub const SILENT_TICKS: u32 = 10;
 /// A node normally copies only one bucket at a time. If that copy (a Raft learner) has applied no entry for this many
 /// ticks, the node may start copying another bucket.
 pub const FORSAKEN_TICKS: u32 = 50;
-
-/// Maximum number of append messages in flight to a learner.
-pub const LEARNER_INFLIGHT_MESSAGES: usize = 16;
 
 /// Default rate at which a leader reads its log for the learners of a bucket.
 pub const DEFAULT_COPY_BYTES_PER_SECOND: u64 = 64 << 20;

@@ -198,7 +198,8 @@ impl Shrinker<'_> {
             return;
         }
         let plain = Machine::default;
-        let changes: [fn(&mut Machine, Machine); 12] = [
+        let changes: [fn(&mut Machine, Machine); 13] = [
+            |it, plain| it.limits = plain.limits,
             |it, plain| it.has_chaos = plain.has_chaos,
             |it, plain| it.has_knobs = plain.has_knobs,
             |it, plain| it.stall_one_in = plain.stall_one_in,

@@ -11,7 +11,7 @@ use std::task::{Context, Poll, Waker};
 use sierradb::{AppendError, AppendResult, Arrival, PartitionId, Transaction};
 use uuid::Uuid;
 
-use crate::limits::{PARCEL_APPENDS, PARCEL_BYTES};
+use crate::knobs::{PARCEL_APPENDS, PARCEL_BYTES};
 use crate::message::filter::conditions_bytes;
 
 pub(crate) type Answer = Result<AppendResult, AppendError>;
@@ -42,8 +42,8 @@ impl AppendBatch {
 
     /// Whether `transaction` fits within the batch's count and size limits.
     pub(crate) fn has_room(&self, transaction: &Transaction) -> bool {
-        self.transactions.len() < PARCEL_APPENDS
-            && self.bytes.saturating_add(size_bytes(transaction)) <= PARCEL_BYTES
+        self.transactions.len() < PARCEL_APPENDS.get()
+            && self.bytes.saturating_add(size_bytes(transaction)) <= PARCEL_BYTES.get()
     }
 
     /// Adds a transaction for `partition`, and returns a future for its result.
@@ -204,7 +204,7 @@ mod tests {
     #[test]
     fn a_large_transaction_gets_its_own_batch() {
         let mut batch = batch();
-        let limit = usize::try_from(PARCEL_BYTES).unwrap();
+        let limit = usize::try_from(PARCEL_BYTES.get()).unwrap();
         assert!(!batch.has_room(&transaction(limit)));
         drop(batch.put(PARTITION, transaction(limit)));
         assert!(!batch.has_room(&transaction(10)));

@@ -12,7 +12,8 @@ use sierradb_io::{NodeId, site};
 
 use super::gossip::Reports;
 use super::ids::node_of;
-use crate::limits::{PREVIEW_INTERVAL, PREVIEW_NOTES};
+use crate::knobs::PREVIEW_NOTES;
+use crate::limits::PREVIEW_INTERVAL;
 use crate::message::report::DiskTrouble;
 use crate::node::{Node, Shared};
 use crate::replication::handle::ReplicaHandle;
@@ -43,7 +44,7 @@ impl Node {
     async fn preview(&self, handle: &Arc<ReplicaHandle>) -> Result<(), ReadError> {
         let hidden = self.shared.database.hidden_partition(handle.log.bucket_id());
         while let Some(hidden) = hidden.filter(|_| self.shared.checks_removals()) {
-            let range = ReadRange::from(handle.log.previewed_notes(), PREVIEW_NOTES);
+            let range = ReadRange::from(handle.log.previewed_notes(), PREVIEW_NOTES.get());
             let notes =
                 Box::pin(self.read_stream(hidden, &NoteStream::Removals.id(), range)).await?;
             if !notes.events.is_empty() {

@@ -9,7 +9,8 @@ use sierradb::{
 use sierradb_io::site;
 
 use super::ask::nowhere;
-use crate::limits::{READ_WITHIN, SLOW_SEARCH_EVENTS, UNFILTERED_BYTES, UNFILTERED_EVENTS};
+use crate::knobs::{UNFILTERED_BYTES, UNFILTERED_EVENTS};
+use crate::limits::{READ_WITHIN, SLOW_SEARCH_EVENTS};
 use crate::message::filter::WireSearch;
 use crate::message::read::{Question, Range, ReadReply};
 use crate::node::{Node, Shared};
@@ -91,8 +92,8 @@ impl Shared {
 pub(super) fn unfiltered(partition: u16, range: Range) -> Question {
     let range = ReadRange {
         direction: Direction::Forward,
-        max_events: UNFILTERED_EVENTS,
-        max_bytes: UNFILTERED_BYTES,
+        max_events: UNFILTERED_EVENTS.get(),
+        max_bytes: UNFILTERED_BYTES.get(),
         ..range.into()
     };
     Question::Partition { partition, range: range.into() }

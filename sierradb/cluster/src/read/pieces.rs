@@ -4,7 +4,8 @@
 use sierradb::{Direction, EventBatch, EventRecord, ReadError, ReadRange};
 use sierradb_io::{Io, site};
 
-use crate::limits::{PIECE_EVENTS, PIECE_QUICK, READ_WITHIN};
+use crate::knobs::PIECE_EVENTS;
+use crate::limits::{PIECE_QUICK, READ_WITHIN};
 
 /// Reads `range` in chunks until it is complete or `READ_WITHIN` has passed. `place` returns an event's position in the
 /// range.
@@ -19,7 +20,7 @@ pub(crate) async fn read<F: Future<Output = Result<EventBatch, ReadError>>>(
 ) -> Result<EventBatch, ReadError> {
     let until = io.clock().now() + READ_WITHIN;
     let mut found = EventBatch { events: Vec::new(), has_more: false };
-    let (mut rest, mut piece) = (range, PIECE_EVENTS);
+    let (mut rest, mut piece) = (range, PIECE_EVENTS.get());
     loop {
         let began = io.clock().now();
         let asked = ReadRange { max_events: rest.max_events.min(piece), ..rest };
@@ -123,7 +124,7 @@ mod tests {
 
     #[test]
     fn byte_limit_also_applies_to_the_first_event_of_a_later_chunk() {
-        let count = PIECE_EVENTS;
+        let count = PIECE_EVENTS.get();
         let range =
             ReadRange { max_bytes: count * event(0).data_len() + 1, ..ReadRange::from(0, 100) };
         assert_eq!(read_with(Duration::ZERO, range), ((0..count as u64).collect(), true));

@@ -8,7 +8,7 @@ use std::ops::RangeInclusive;
 
 use sierradb::replica::{Fingerprint, ReplicaLog};
 
-use crate::limits::COMPARED_ENTRIES;
+use crate::knobs::COMPARED_ENTRIES;
 
 /// A source of entry fingerprints for comparing logs: a local log, or a log on another node.
 pub(crate) trait Fingerprints: Sync {
@@ -82,7 +82,7 @@ impl<A: Fingerprints, B: Fingerprints> Pair<'_, A, B> {
         let mut index = *range.start();
         while index <= *range.end() {
             let left = usize::try_from(range.end() - index + 1).unwrap_or(usize::MAX);
-            let own = self.0.read(index, left.min(COMPARED_ENTRIES)).await;
+            let own = self.0.read(index, left.min(COMPARED_ENTRIES.get())).await;
             let other =
                 if own.is_empty() { Vec::new() } else { self.1.read(index, own.len()).await };
             if other.is_empty() {

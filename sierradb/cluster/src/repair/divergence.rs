@@ -18,9 +18,10 @@ use sierradb::replica::Fingerprint;
 use sierradb_io::{Io, Mono, NodeId, mutant, site};
 
 use super::compare::{Comparison, Fingerprints, Pair};
+use crate::knobs::COMPARED_ENTRIES;
 use crate::limits::{
-    CALL_TIMEOUT, COMPARE_ANSWER_WAITS, COMPARE_TIMEOUT, COMPARED_ENTRIES, DISPUTE_AGAIN,
-    LEADER_WAIT, UNVERIFIED_WAIT,
+    CALL_TIMEOUT, COMPARE_ANSWER_WAITS, COMPARE_TIMEOUT, DISPUTE_AGAIN, LEADER_WAIT,
+    UNVERIFIED_WAIT,
 };
 use crate::membership::ids::{index_of, node_of};
 use crate::message::rpc::{Authority, Content, LogSample, RepairCall};
@@ -396,7 +397,7 @@ pub(super) fn answer(
     count: u32,
 ) {
     let node = Arc::clone(shared);
-    let count = usize::try_from(count).unwrap_or(usize::MAX).min(COMPARED_ENTRIES);
+    let count = usize::try_from(count).unwrap_or(usize::MAX).min(COMPARED_ENTRIES.get());
     let body = async move {
         let sample = match node.replicas.handle(bucket_id) {
             Some(handle) => node.sample(&handle, authority, first, count).await,

@@ -8,7 +8,7 @@ use sierradb::replica::{LogStart, Mender, ReplicaEntry, ReplicaLog};
 
 use super::inputs::{Input, term_of};
 use super::new_quorum::RecoveryError;
-use crate::limits::FETCH_BYTES;
+use crate::knobs::FETCH_BYTES;
 
 /// The corruption in the directory that is recovered, with one item for each segment that has any.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -139,7 +139,7 @@ pub(super) async fn fetch_committed(
     for (log, start) in [source].into_iter().chain(rest).filter_map(|it| it.log(bucket)) {
         if next <= start.committed {
             let range = next..start.committed.min(end) + 1;
-            match log.fetch_with_copies(&copies, range, FETCH_BYTES).await {
+            match log.fetch_with_copies(&copies, range, FETCH_BYTES.get()).await {
                 Ok(entries) if entries.is_empty() => {}
                 Ok(entries) => return Ok(entries),
                 Err(error) => drop(cause.get_or_insert(error.to_string())),

@@ -11,7 +11,8 @@ use sierradb::replica::{LogStart, Order, ReplicaEntry, Standing};
 use sierradb_io::{mutant, site};
 use tokio::sync::oneshot;
 
-use crate::limits::{CALL_TIMEOUT, FETCH_BYTES, REFILL_AGAIN};
+use crate::knobs::FETCH_BYTES;
+use crate::limits::{CALL_TIMEOUT, REFILL_AGAIN};
 use crate::message::rpc::{Content, Refill};
 use crate::node::Shared;
 use crate::replication::handle::ReplicaHandle;
@@ -129,7 +130,7 @@ impl Shared {
             from + 8 < committed && self.io.knob(site!("replica.whole_piece"), 1, 0) == 0;
         let end = committed + u64::from(!is_short);
         let mut entries = match from <= committed {
-            true => match handle.log.fetch(from, end, FETCH_BYTES).await {
+            true => match handle.log.fetch(from, end, FETCH_BYTES.get()).await {
                 Ok(entries) => entries,
                 Err(error) => {
                     if handle.set_unreadable(&error.to_string()) {

@@ -16,7 +16,8 @@ use sierradb::replica::{Membership, ReplicaEntry};
 
 use super::effect::Effect;
 use super::step::Replica;
-use crate::limits::{LEARNER_INFLIGHT_MESSAGES, MAX_INFLIGHT_MESSAGES, SILENT_TICKS};
+use crate::knobs::{LEARNER_INFLIGHT_MESSAGES, MAX_INFLIGHT_MESSAGES};
+use crate::limits::SILENT_TICKS;
 use crate::replication::log_storage::from_raft;
 
 /// A membership change proposed by the leader of `term`.
@@ -143,12 +144,12 @@ impl Replica {
     /// Gives learners a lower limit of in-flight messages than voters. Learners always have a backlog, so with the full
     /// limit their heartbeats would queue behind many entries.
     pub(super) fn limit_inflight(&mut self) {
-        let (raft, most) = (&mut self.node.raft, MAX_INFLIGHT_MESSAGES);
+        let (raft, most) = (&mut self.node.raft, MAX_INFLIGHT_MESSAGES.get());
         for id in self.members.replicas() {
             let is_learner = self.members.learners.contains(&id);
             raft.adjust_max_inflight_msgs(
                 id,
-                if is_learner { LEARNER_INFLIGHT_MESSAGES } else { most },
+                if is_learner { LEARNER_INFLIGHT_MESSAGES.get() } else { most },
             );
         }
     }

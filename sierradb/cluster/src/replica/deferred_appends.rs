@@ -14,7 +14,8 @@
 use raft::eraftpb::MessageType;
 use sierradb_io::Mono;
 
-use crate::limits::{MAX_MESSAGE_BYTES, OWED_ROUNDS, OWED_TIME};
+use crate::knobs::{MAX_MESSAGE_BYTES, OWED_ROUNDS};
+use crate::limits::OWED_TIME;
 use crate::replica::Message;
 
 /// The appends that are deferred for one follower.
@@ -47,11 +48,11 @@ impl DeferredAppends {
             leaving = [Some(message), None];
         } else if message.get_msg_type() == MessageType::MsgAppend && !message.entries.is_empty() {
             let bytes = bytes_of(&message);
-            if !self.is_continued_by(&message) || self.bytes + bytes > MAX_MESSAGE_BYTES {
+            if !self.is_continued_by(&message) || self.bytes + bytes > MAX_MESSAGE_BYTES.get() {
                 leaving = [self.flush(), None];
             }
             self.add(now, message, bytes);
-            if self.rounds >= OWED_ROUNDS || self.bytes > MAX_MESSAGE_BYTES / 2 {
+            if self.rounds >= OWED_ROUNDS.get() || self.bytes > MAX_MESSAGE_BYTES.get() / 2 {
                 leaving = [leaving[0].take(), self.flush()];
             }
         } else {
@@ -160,7 +161,7 @@ mod tests {
         deferred.spare(Some(2));
         pass(&mut deferred, round(2, 10, 20, 1));
         assert_eq!(pass(&mut deferred, round(2, 10, 30, 1)), [(2, 9, 11, 9)], "sent again");
-        let half = usize::try_from(MAX_MESSAGE_BYTES / 2).unwrap();
+        let half = usize::try_from(MAX_MESSAGE_BYTES.get() / 2).unwrap();
         assert_eq!(pass(&mut deferred, round(2, 31, 32, half)), [(2, 9, 21, 9), (2, 30, 2, 30)]);
         pass(&mut deferred, round(2, 33, 50, 1));
         let paid = deferred.spare(Some(3)).map(|it| it.index);

@@ -26,10 +26,10 @@ use super::change::Proposal;
 use super::effect::{Effect, Input};
 use super::election::ElectionSlots;
 use super::library_log::library_log;
-use crate::limits::{
-    ELECTION_TICKS, HEARTBEAT_TICKS, MAX_HELD, MAX_INFLIGHT_MESSAGES, MAX_MESSAGE_BYTES,
-    MAX_UNSTORED, MAX_UNSTORED_BYTES,
+use crate::knobs::{
+    MAX_HELD, MAX_INFLIGHT_MESSAGES, MAX_MESSAGE_BYTES, MAX_UNSTORED, MAX_UNSTORED_BYTES,
 };
+use crate::limits::{ELECTION_TICKS, HEARTBEAT_TICKS};
 use crate::repair::log_recovery::OpenEntries;
 use crate::replication::log_storage::{LogStorage, from_raft, into_raft, limited};
 
@@ -109,7 +109,7 @@ impl Replica {
             heartbeat_tick: HEARTBEAT_TICKS,
             applied: start.committed,
             max_size_per_msg: NO_LIMIT, // see `limited`
-            max_inflight_msgs: MAX_INFLIGHT_MESSAGES,
+            max_inflight_msgs: MAX_INFLIGHT_MESSAGES.get(),
             check_quorum: true,
             pre_vote: true,
             read_only_option: ReadOnlyOption::Safe,
@@ -302,7 +302,7 @@ impl Replica {
         self.told_commits.values_mut().for_each(|told| *told = committed);
         let mut entries: Vec<Entry> = entries.into_iter().map(into_raft).collect();
         while !entries.is_empty() {
-            let count = limited(entries.iter(), u64::MAX, MAX_MESSAGE_BYTES).count();
+            let count = limited(entries.iter(), u64::MAX, MAX_MESSAGE_BYTES.get()).count();
             let rest = entries.split_off(count);
             let mut message = Message::default();
             message.set_msg_type(MessageType::MsgPropose);
@@ -405,7 +405,7 @@ impl Replica {
             _ => false,
         };
         effects.extend(raft.msgs.extract_if(.., is_unbound).map(Effect::Send));
-        if self.held.len() >= MAX_HELD {
+        if self.held.len() >= MAX_HELD.get() {
             raft.msgs.clear();
         }
     }
@@ -476,7 +476,7 @@ impl Replica {
     fn is_too_much(&self, message: &Message) -> bool {
         let bytes = || self.unstored.iter().map(|(_, bytes)| bytes).sum::<u64>();
         message.get_msg_type() == MessageType::MsgAppend
-            && (self.unstored.len() >= MAX_UNSTORED || bytes() >= MAX_UNSTORED_BYTES)
+            && (self.unstored.len() >= MAX_UNSTORED.get() || bytes() >= MAX_UNSTORED_BYTES.get())
     }
 
     pub(super) fn is_leading(&self) -> bool {

@@ -7,9 +7,8 @@ use sierradb::replica::{LogStart, Membership, ReplicaEntry, Standing};
 use tracing::span;
 
 use super::{Effect, Input, Message, Proposal, Replica};
-use crate::limits::{
-    ELECTION_FIRST_TICK, ELECTION_SPREAD_TICKS, MAX_HELD, MAX_MESSAGE_BYTES, MAX_UNSTORED,
-};
+use crate::knobs::{MAX_HELD, MAX_MESSAGE_BYTES, MAX_UNSTORED};
+use crate::limits::{ELECTION_FIRST_TICK, ELECTION_SPREAD_TICKS};
 
 /// Returns replica 2's reply to `message`, if it needs one. Replica 2 accepts every vote request and append.
 fn agree(message: &Message) -> Option<Message> {
@@ -95,7 +94,7 @@ fn pending_writes_and_replies_stay_bounded_on_a_stalled_disk() {
         _ => None,
     });
     let tickets: Vec<u64> = tickets.collect();
-    assert!(tickets.len() <= MAX_UNSTORED, "{} orders", tickets.len());
+    assert!(tickets.len() <= MAX_UNSTORED.get(), "{} orders", tickets.len());
 
     // Once the writes complete, the replica acknowledges them and requests the entries that it dropped.
     effects.clear();
@@ -108,7 +107,7 @@ fn pending_writes_and_replies_stay_bounded_on_a_stalled_disk() {
         _ => None,
     });
     let answers: Vec<&Message> = answers.collect();
-    assert!(answers.len() <= MAX_HELD + 1, "{} answers", answers.len());
+    assert!(answers.len() <= MAX_HELD.get() + 1, "{} answers", answers.len());
     let (refusal, done) = answers.split_last().unwrap();
     let stored = done.iter().map(|answer| answer.index).max();
     assert!(refusal.reject && stored > Some(1) && stored == Some(refusal.reject_hint));
@@ -131,7 +130,7 @@ fn a_batch_of_entries_is_split_into_messages_of_bounded_size() {
     assert_eq!(carried.concat(), lens, "each once, in order");
     for lens in carried {
         let bytes = u64::try_from(lens.iter().sum::<usize>()).unwrap();
-        assert!(lens.len() == 1 || bytes <= MAX_MESSAGE_BYTES, "{lens:?}");
+        assert!(lens.len() == 1 || bytes <= MAX_MESSAGE_BYTES.get(), "{lens:?}");
     }
 }
 

@@ -18,7 +18,8 @@ use sierradb::replica::LogStart;
 use sierradb_io::{Clock, ClusterLink, Fut, Io, Mono, Shutdown, mutant, mutant_flag, site};
 use tokio::sync::oneshot;
 
-use crate::limits::{BLOCKED_TICKS, FETCH_BYTES, FEW_ENTRIES, STUCK_TICKS, TICK, UNFIT_TICKS};
+use crate::knobs::FETCH_BYTES;
+use crate::limits::{BLOCKED_TICKS, FEW_ENTRIES, STUCK_TICKS, TICK, UNFIT_TICKS};
 use crate::membership::ids::{index_of, node_of};
 use crate::read::committed::Reads;
 use crate::replica::{Bugs, DeferredAppends, Effect, Input, Leadership, Replica, is_vote};
@@ -508,7 +509,7 @@ impl Driver {
             Box::pin(async move {
                 wait_until(io.clock(), not_before).await;
                 let (tell, told) = oneshot::channel();
-                let read = async move { drop(tell.send(log.fetch(index, end, FETCH_BYTES).await)) };
+                let read = async move { drop(tell.send(log.fetch(index, end, FETCH_BYTES.get()).await)) };
                 // Run the read on the compute thread, because verifying and re-encoding about a thousand frames is
                 // slow, and must not delay appends.
                 io.spawner().apart(Box::pin(read)).await;

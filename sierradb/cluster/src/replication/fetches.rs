@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use sierradb::replica::ReplicaEntry;
 use sierradb_io::Fut;
 
-use crate::limits::MAX_FETCHES;
+use crate::knobs::MAX_FETCHES;
 use crate::replication::log_storage::Wanted;
 
 /// A fetch request and the entries that were read for it.
@@ -23,7 +23,7 @@ impl Fetches {
     /// Queues a read. Raft repeats its request with every append, so requests for the same index share one read.
     /// Otherwise duplicates would delay all later reads.
     pub(crate) fn ask(&mut self, wanted: Wanted) {
-        let has_room = self.wanted.len() < MAX_FETCHES;
+        let has_room = self.wanted.len() < MAX_FETCHES.get();
         let known = self.wanted.iter_mut().find(|it| it.index == wanted.index);
         match known {
             Some(known) => known.join(wanted),

@@ -8,7 +8,8 @@ use sierradb::replica::{Membership, ReplicaLog};
 use sierradb_io::Shutdown;
 use tokio::sync::{Notify, oneshot};
 
-use crate::limits::{DEFAULT_COPY_BYTES_PER_SECOND, FORSAKEN_TICKS, MAX_INBOX_MESSAGES};
+use crate::knobs::MAX_INBOX_MESSAGES;
+use crate::limits::{DEFAULT_COPY_BYTES_PER_SECOND, FORSAKEN_TICKS};
 use crate::read::committed::Reader;
 use crate::repair::log_recovery::OpenEntries;
 use crate::replica::{Leadership, Message, Progress, Proposal};
@@ -138,7 +139,7 @@ impl ReplicaHandle {
     /// Queues a Raft message. If the inbox is full, it is dropped and the sender retries.
     pub(crate) fn message(&self, message: Message) {
         self.put(|inbox| {
-            if inbox.messages.len() < MAX_INBOX_MESSAGES {
+            if inbox.messages.len() < MAX_INBOX_MESSAGES.get() {
                 inbox.messages.push_back(message);
             }
         });

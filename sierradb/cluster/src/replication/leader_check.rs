@@ -8,7 +8,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::limits::MAX_UNCHECKED_MESSAGES;
+use crate::knobs::MAX_UNCHECKED_MESSAGES;
 use crate::replica::{Leadership, Message, is_heartbeat, rests_on_log};
 
 /// Whether a replica's log is known to match the log of its bucket's leader.
@@ -68,7 +68,7 @@ impl LeaderCheck {
         if !rests_on_log(&message) {
             return Some(message);
         }
-        if self.unchecked == Some(sender) && self.held.len() < MAX_UNCHECKED_MESSAGES {
+        if self.unchecked == Some(sender) && self.held.len() < MAX_UNCHECKED_MESSAGES.get() {
             self.held.push(message);
         }
         None

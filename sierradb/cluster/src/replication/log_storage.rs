@@ -10,7 +10,7 @@ use raft::eraftpb::{ConfState, Entry, EntryType, HardState, Snapshot};
 use raft::{Error, GetEntriesContext, RaftState, Storage, StorageError};
 use sierradb::replica::{LogStart, Membership, ReplicaEntry};
 
-use crate::limits::{
+use crate::knobs::{
     FETCH_CONTEXTS, MAX_COMMITTED_BYTES, MAX_MESSAGE_BYTES, RING_BYTES, RING_SPARE_BYTES,
 };
 
@@ -38,7 +38,7 @@ impl Wanted {
 
     /// Merges another request for the same entries into this one.
     pub(crate) fn join(&mut self, other: Self) {
-        let room = FETCH_CONTEXTS.saturating_sub(self.contexts.len());
+        let room = FETCH_CONTEXTS.get().saturating_sub(self.contexts.len());
         self.contexts.extend(other.contexts.into_iter().take(room));
     }
 }
@@ -119,8 +119,8 @@ impl LogStorage {
     /// replicas have.
     pub(crate) fn apply(&mut self, index: u64, held: u64) {
         self.applied = index;
-        while self.ring_bytes > RING_SPARE_BYTES
-            && let is_full = self.ring_bytes > RING_BYTES
+        while self.ring_bytes > RING_SPARE_BYTES.get()
+            && let is_full = self.ring_bytes > RING_BYTES.get()
             && let Some(first) = self
                 .ring
                 .pop_front_if(|first| first.index <= index && (is_full || first.index <= held))
@@ -178,7 +178,7 @@ impl LogStorage {
 /// Returns the byte limit to pass to [`limited`] for this request. The limit is applied here instead of in the `raft`
 /// crate, which would measure every entry repeatedly.
 fn most_bytes(context: &GetEntriesContext) -> u64 {
-    if context.can_async() { MAX_MESSAGE_BYTES } else { MAX_COMMITTED_BYTES }
+    if context.can_async() { MAX_MESSAGE_BYTES.get() } else { MAX_COMMITTED_BYTES.get() }
 }
 
 /// Returns the leading entries below index `high` that fit in `max_bytes`, but at least one.
@@ -248,7 +248,7 @@ impl Storage for LogStorage {
         }
         let mut wanted = self.wanted.borrow_mut();
         match wanted.iter_mut().find(|wanted| wanted.index == low) {
-            Some(known) if known.contexts.len() >= FETCH_CONTEXTS => {}
+            Some(known) if known.contexts.len() >= FETCH_CONTEXTS.get() => {}
             Some(known) => known.contexts.push(context),
             None => wanted.push(Wanted { index: low, contexts: vec![context] }),
         }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::BytesMut;
 use sierradb_io::{Class, ClusterLink};
 
-use crate::limits::MAX_FRAME_BYTES;
+use crate::knobs::MAX_FRAME_BYTES;
 use crate::membership::ids::node_of;
 use crate::message::raft::put;
 use crate::replica::Message;
@@ -28,7 +28,7 @@ impl Outbox {
     pub(crate) fn add(&mut self, message: &Message) {
         let frame = self.frames.entry(message.to).or_default();
         put(self.group, message, frame);
-        if frame.len() >= MAX_FRAME_BYTES {
+        if frame.len() >= MAX_FRAME_BYTES.get() {
             let frame = std::mem::take(frame);
             self.send(message.to, frame);
         }

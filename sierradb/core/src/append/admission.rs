@@ -39,7 +39,7 @@ use crate::append::planned::Planned;
 use crate::append::planner::{Planner, Verdict, View};
 use crate::append::waiters::{Answer, PendingAppend, Waiter};
 use crate::base::error::AppendError;
-use crate::base::limits::MAX_IN_FLIGHT_BYTES;
+use crate::base::knobs::MAX_IN_FLIGHT_BYTES;
 use crate::base::sorted::least_shared;
 use crate::base::transaction::Transaction;
 
@@ -258,7 +258,8 @@ impl Admission {
     }
 
     fn has_room(&self) -> bool {
-        self.in_flight.len() < self.limits.in_flight && self.in_flight_bytes < MAX_IN_FLIGHT_BYTES
+        self.in_flight.len() < self.limits.in_flight
+            && self.in_flight_bytes < MAX_IN_FLIGHT_BYTES.get()
     }
 
     /// Queues a planned entry for the writer. Keeps only the parts of the transaction needed to recognize a retry.

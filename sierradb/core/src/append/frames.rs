@@ -9,9 +9,8 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 
 use super::planned::{Names, Planned};
-use crate::base::limits::{
-    JOINED_FRAME_BYTES, MAX_BATCH_BYTES, MAX_BATCH_FRAMES, SPARE_MEMORY_BYTES,
-};
+use crate::base::knobs::{JOINED_FRAME_BYTES, SPARE_MEMORY_BYTES};
+use crate::base::limits::{MAX_BATCH_BYTES, MAX_BATCH_FRAMES};
 use crate::segment::event_codec::stream_ids;
 use crate::segment::file::ActiveSegment;
 use crate::segment::frame::{self, EntryFields};
@@ -93,7 +92,7 @@ impl Frames {
         put_body: impl FnOnce(&mut Vec<u8>),
     ) {
         let len = planned.frame_len();
-        let is_joined = len <= JOINED_FRAME_BYTES;
+        let is_joined = len <= JOINED_FRAME_BYTES.get();
         let needed = usize::try_from(len).unwrap_or(usize::MAX);
         if !(is_joined && self.pieces.last().is_some_and(|last| last.is_joined)) {
             // Only the first buffer is sized for a whole batch. There is no size estimate for the buffers that follow a
@@ -289,7 +288,7 @@ impl Outbox {
 
     /// Keeps a buffer for the next batch, unless it is too large to retain while idle.
     pub(super) fn reuse(&mut self, memory: Vec<u8>) {
-        if memory.capacity() <= SPARE_MEMORY_BYTES {
+        if memory.capacity() <= SPARE_MEMORY_BYTES.get() {
             self.spare = Some(memory);
         }
     }

@@ -11,7 +11,7 @@ use sierradb_io::Io;
 
 use crate::base::extension::{self, Salt};
 use crate::base::feed::Feed;
-use crate::base::limits::SALTS_PER_DRAW;
+use crate::base::knobs::SALTS_PER_DRAW;
 use crate::base::transaction::Transaction;
 
 /// The source of random salts for one bucket.
@@ -37,7 +37,7 @@ impl Salts {
             return None;
         }
         if self.unused.is_empty() {
-            self.unused.resize(SALTS_PER_DRAW, Salt::default());
+            self.unused.resize(SALTS_PER_DRAW.get(), Salt::default());
             self.io.entropy().fill_secret(self.unused.as_flattened_mut());
         }
         self.unused.pop()

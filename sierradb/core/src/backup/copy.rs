@@ -15,7 +15,7 @@ use super::report::Progress;
 use super::rewrite::compact_segment;
 use super::source::len_of;
 use crate::base::features::Features;
-use crate::base::limits::BACKUP_SYNC_BYTES;
+use crate::base::knobs::BACKUP_SYNC_BYTES;
 use crate::directory::data_dir::bucket_dir;
 use crate::directory::offline::open_expanded;
 use crate::index::removed::RemovalState;
@@ -258,7 +258,7 @@ impl<'a> FileWriter<'a> {
     pub(super) async fn write(&mut self, bytes: Bytes, offset: u64) -> Result<(), DiskError> {
         self.unsynced_bytes += wide(bytes.len());
         self.file.write_all_at(vec![bytes], offset).await?;
-        if self.unsynced_bytes >= BACKUP_SYNC_BYTES { self.sync().await } else { Ok(()) }
+        if self.unsynced_bytes >= BACKUP_SYNC_BYTES.get() { self.sync().await } else { Ok(()) }
     }
 
     pub(super) async fn sync(&mut self) -> Result<(), DiskError> {

@@ -8,7 +8,7 @@ use super::LogPlace;
 use super::error::BackupError;
 use super::files::{LogFiles, TOO_SHORT};
 use super::ranges::Ranges;
-use crate::base::limits::REDACTION_BATCH_EVENTS;
+use crate::base::knobs::REDACTION_BATCH_EVENTS;
 use crate::directory::journal::Journal;
 use crate::directory::overwrite::{OverwriteError, overwrite, view_of};
 use crate::index::removed::{EventSet, RemovalState};
@@ -28,7 +28,8 @@ pub(super) async fn redact_segment(
     number: u64,
     erased: &EventSet,
 ) -> Result<(Ranges, ActiveSegment), BackupError> {
-    let max_events = log.io.knob(site!("backup.redaction_batch"), REDACTION_BATCH_EVENTS as u64, 8);
+    let max_events =
+        log.io.knob(site!("backup.redaction_batch"), REDACTION_BATCH_EVENTS.get() as u64, 8);
     let mut batch = Batch { log, number, erased, max_events, frames: Vec::new(), events: 0 };
     let place_of = |frame: &Frame| LogPlace {
         segment: number,

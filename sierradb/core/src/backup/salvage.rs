@@ -20,7 +20,7 @@ use super::report::{OnReport, Progress, Report};
 use super::rewrite::{compact_segment, redact_segment};
 use super::source::{len_of, sound};
 use super::target;
-use crate::base::limits::BACKUP_READ_BYTES;
+use crate::base::knobs::BACKUP_READ_BYTES;
 use crate::directory::damaged::{DAMAGED_NAME, delete_copies};
 use crate::directory::data_dir::bucket_dir;
 use crate::directory::log_ends::files_of;
@@ -81,7 +81,7 @@ pub(super) async fn copy_rest(
         let len = window.len().min(if number == last { end.end().end_offset } else { u64::MAX });
         let (mut file, mut offset) = (FileWriter::create(io, &path).await?, 0);
         while offset < len {
-            let mut bytes = window.at_least(offset, BACKUP_READ_BYTES).await?;
+            let mut bytes = window.at_least(offset, BACKUP_READ_BYTES.get()).await?;
             bytes.truncate(usize::try_from(len - offset).unwrap_or(usize::MAX));
             let read = wide(bytes.len());
             if read == 0 {

@@ -9,7 +9,7 @@ use sierradb_protocol::PartitionId;
 use super::error::BackupError;
 use super::origin::{Frames, LogPlace, Moment, Origin};
 use crate::base::error::ReadError;
-use crate::base::limits::BACKUP_READ_BYTES;
+use crate::base::knobs::BACKUP_READ_BYTES;
 use crate::bucket::running::Bucket;
 use crate::cache::fetch::read;
 use crate::index::lookup::Segments;
@@ -138,7 +138,7 @@ pub(super) async fn read_frames(
     if left == 0 {
         return Err(place.lacks("the log ends before this position"));
     }
-    let mut bytes = read(file, place.offset, left.min(BACKUP_READ_BYTES)).await?;
+    let mut bytes = read(file, place.offset, left.min(BACKUP_READ_BYTES.get())).await?;
     let first = frame::decode_header(&bytes).map_err(|cause| place.lacks(cause))?;
     if first.index != place.index {
         return Err(place.lacks(format!("found entry {} instead", first.index)));

@@ -1,4 +1,6 @@
 //! The limits and tuning constants of this crate. A limit that several modules must agree on is defined only here.
+//!
+//! A count, size or threshold that changes neither a format nor a documented result belongs in `knobs.rs`.
 
 use std::time::Duration;
 
@@ -92,17 +94,9 @@ pub const ZERO_STEP_BYTES: u64 = 2 << 20;
 /// read first, unless the block is cached.
 pub(crate) const BLOCK_BYTES: u64 = 4 << 10;
 
-/// Preallocated zeros are written in chunks of this size, so that a log write to the same file waits for at most one
-/// chunk.
-pub(crate) const SPACE_PIECE_BYTES: u64 = 1 << 20;
-
 /// The pause between writing two chunks of preallocated zeros, during which log writes can proceed. The pause limits
 /// preallocation to about 300 MB/s.
 pub(crate) const SPACE_PAUSE: Duration = Duration::from_millis(1);
-
-/// The step size when the log writer runs out of preallocated space and allocates inline. It is small because the
-/// connections on the writer's thread are blocked meanwhile.
-pub(crate) const SPACE_URGENT_BYTES: u64 = 1 << 20;
 
 /// More space is preallocated once less than this remains ahead of the log.
 pub const SPACE_AHEAD_BYTES: u64 = 8 << 20;
@@ -190,10 +184,6 @@ pub const DEFAULT_HEAD_BYTES: u64 = 96 << 20;
 /// The default memory limit for the filters of index files. Lookups work without the filters that do not fit.
 pub const DEFAULT_FILTER_BYTES: u64 = 256 << 20;
 
-/// The maximum number of events per transaction whose stream heads (latest versions) are prefetched before the append
-/// is validated. Looking up the heads for further events may need a background read.
-pub(crate) const PREFETCHED_HEADS: usize = 16;
-
 /// The number of index files that are combined into one merged index file (a run). A higher value means fewer merge
 /// levels, each of which rewrites all entries.
 pub(crate) const RUN_INPUTS: u64 = 16;
@@ -205,15 +195,8 @@ pub(crate) const MAX_RUN_SEGMENTS: u64 = 4_096;
 /// transient, and a rebuild can take an hour.
 pub(crate) const RUN_READ_ATTEMPTS: u32 = 3;
 
-/// The number of index files that a lookup reads before it yields to other tasks.
-pub(crate) const SEARCH_TURN_SOURCES: u32 = 64;
-
 /// The maximum write rate of an index merge, which leaves disk bandwidth for the logs.
 pub(crate) const MERGE_BYTES_PER_SECOND: u64 = 32 << 20;
-
-/// An index merge syncs its output and checks free space after this many bytes. This bounds the unsynced merge data
-/// that can delay a log sync.
-pub(crate) const MERGE_SYNC_BYTES: u64 = 4 << 20;
 
 /// The initial delay before a failed merge or filter read is retried. It doubles after each failure.
 pub(crate) const INDEX_RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -230,9 +213,6 @@ pub const RECENT_FRAMES_BYTES: usize = 4 << 20;
 
 /// The bytes of recent frames that are kept while the log tail has no readers: about one batch of a busy log.
 pub const UNREAD_FRAMES_BYTES: usize = 128 << 10;
-
-/// The largest batch buffer that a bucket keeps for reuse.
-pub(crate) const SPARE_MEMORY_BYTES: usize = 256 << 10;
 
 /// Frames with at least this many events are cached in parsed form. Parsing a smaller frame takes only microseconds.
 pub const LARGE_FRAME_EVENTS: u16 = 512;
@@ -251,11 +231,6 @@ pub(crate) const ORDER_LEASE_NS: u64 = 1_000_000_000;
 /// The number of consecutive stream versions that one stream cache entry covers.
 pub(crate) const STREAM_ENTRY_VERSIONS: u64 = 64;
 
-/// How many commits may extend a stream cache entry since it was last read. Later events are fetched from the log by
-/// the next read. The limit exists because each extension copies the entry, and unread streams would evict useful
-/// entries.
-pub(crate) const UNREAD_EXTENSIONS_MAX: u8 = 8;
-
 /// The number of separately locked parts of a bucket's stream cache.
 pub(crate) const STREAM_CACHE_SHARDS: usize = 8;
 
@@ -266,9 +241,6 @@ pub(crate) const IMMEDIATE_READ_ENTRIES: usize = 3;
 /// The maximum number of frame reads that a scan has in flight. The scan looks up further frames only after those reads
 /// finish.
 pub(crate) const PREFETCHED_FRAMES: u64 = 128;
-
-/// The most index pages that a lookup requests at once.
-pub(crate) const PREFETCHED_INDEX_PAGES: usize = 16;
 
 /// The number of bytes of event data that a scan visits before it yields to other tasks: about 0.1 ms of work.
 pub const SCAN_TURN_BYTES: usize = 64 << 10;
@@ -287,17 +259,6 @@ pub(crate) const CONDITION_WORK: u64 = 8 * SEARCH_WORK;
 /// The bytes of events that count as one unit of a search's work.
 pub(crate) const SEARCH_UNIT_BYTES: usize = 512;
 
-/// A search yields to other tasks after this many work units, as defined at `SEARCH_WORK`.
-pub(crate) const SEARCH_TURN_WORK: u64 = 1_024;
-
-/// If two search candidates are at most this many events apart, the events between them are read too, which is cheaper
-/// than another index lookup.
-pub(crate) const SEARCH_GAP_EVENTS: u64 = 4;
-
-/// A search by partition key also consults the stream whose id that key is derived from. This is the number of that
-/// stream's sequences to fetch per index lookup.
-pub(crate) const SEARCH_OWN_STREAM_EVENTS: usize = 32;
-
 /// The most secondary index files that a bucket keeps open. Beyond that, the least recently used one is closed.
 pub(crate) const OPEN_SECONDARY_FILES: u64 = 128;
 
@@ -312,10 +273,6 @@ pub(crate) const SECONDARY_SAVE_GROWTH: u64 = 8;
 /// How many appends of a bucket may read from disk concurrently, and how many ids or streams each looks up
 /// concurrently.
 pub const COLD_READS_AT_ONCE: usize = 16;
-
-/// After a segment is sealed, waiting appends must recompute which disk reads they need. At most this many do so each
-/// time the admission lock is taken.
-pub(crate) const LOOKS_AT_ONCE: usize = 256;
 
 /// The interval between checks for timed-out appends.
 pub const EXPIRY_INTERVAL: Duration = Duration::from_millis(250);
@@ -348,9 +305,6 @@ pub const START_READ_PAUSE: Duration = Duration::from_millis(300);
 /// than the last frame only if that frame is corrupt.
 pub(crate) const MAX_TIME_PROBES: usize = 64;
 
-/// Startup buffers up to this much log data that is not known to be synced, and then rewrites it in one write.
-pub(crate) const UNPROVEN_IN_MEMORY_BYTES: u64 = 4 << 20;
-
 /// The maximum number of unreadable 4 KiB pages in a scanned file. More than that counts as a failing disk.
 pub const MAX_UNREADABLE_PAGES: usize = 1024;
 
@@ -379,10 +333,6 @@ pub const MAX_LOST_FRAMES_LISTED: usize = 10_000;
 /// The longest frame body in which a repair corrects a single flipped bit. In longer bodies, a false match is too
 /// likely.
 pub(crate) const MAX_CORRECTED_BYTES: u32 = 4 << 10;
-
-/// The maximum size of a frame of placeholders for one stream's lost events. It is also capped at a quarter of a
-/// segment.
-pub(crate) const MAX_STAND_INS_BYTES: u64 = 64 << 10;
 
 /// The chunk size in which a repair copies a file.
 pub const REPAIR_COPY_BYTES: u64 = 1 << 20;
@@ -425,10 +375,7 @@ pub const SPACE_BURST_BYTES: u64 = 128 << 20;
 /// Idle preallocation for one bucket is also limited to the free disk space divided by this.
 pub(crate) const SPACE_BURST_PART_OF_FREE: u64 = 64;
 
-/// The database counts as idle once all logs together have grown by less than this within [`SPACE_QUIET_TIME`].
-pub(crate) const SPACE_QUIET_BYTES: u64 = 256 << 10;
-
-/// The period over which log growth is measured to decide whether the database is idle. See [`SPACE_QUIET_BYTES`].
+/// The period over which log growth is measured to decide whether the database is idle. See `SPACE_QUIET_BYTES`.
 pub(crate) const SPACE_QUIET_TIME: Duration = Duration::from_millis(250);
 
 /// The interval between checks of free disk space.
@@ -442,9 +389,6 @@ pub const MAX_SCRUB_INTERVAL: Duration = Duration::from_secs(3_650 * 24 * 3_600)
 
 /// The default limit on the scrub's read rate. If it is too low for the interval, a pass takes longer.
 pub const DEFAULT_SCRUB_BYTES_PER_SECOND: u64 = 16 << 20;
-
-/// The bytes of log that the scrub reads between two pauses.
-pub(crate) const SCRUB_PIECE_BYTES: u64 = 1 << 20;
 
 /// The maximum delay between startup and the scrub's first segment read. It is also the interval at which the scrub
 /// recomputes the length of a long pause.
@@ -469,10 +413,6 @@ pub const MAX_FINDINGS: usize = 1000;
 /// The most index filters that an append checks inline, at about 0.1 µs each. Beyond that it uses a background read.
 pub const INLINE_FILTERS: usize = 256;
 
-/// A busy writer writes a sync marker (a record of how far the log is synced) after this many syncs. More frequent
-/// markers would gain little: each costs a system call, and the kernel may take seconds to write it to disk.
-pub(crate) const SYNCS_PER_MARKER: u32 = 16;
-
 /// A replica that has been idle for this long writes a sync marker (a record of how far the log is synced), even if it
 /// has made fewer than `SYNCS_PER_MARKER` syncs.
 pub(crate) const MARKER_PAUSE: Duration = Duration::from_millis(10);
@@ -481,24 +421,9 @@ pub(crate) const MARKER_PAUSE: Duration = Duration::from_millis(10);
 /// same thread can issue their writes.
 pub(crate) const LONE_BATCH_APPENDS: usize = 1;
 
-/// A batch of this many appends is written without waiting for more, so that disk I/O overlaps with request handling.
-/// Measured with 64 pipelines of depth 16 (256 appends per bucket at once): values from 64 to 150 are 20 % faster than
-/// 200 or no limit, and at 40 the syncs use too much CPU.
-pub(crate) const LARGE_BATCH_APPENDS: usize = 100;
-
-/// How many times the writer yields to let a small batch grow. It stops early when a yield brings no new appends.
-pub(crate) const GATHER_TURNS: usize = 8;
-
 /// The time after which the writer stops yielding to collect more appends. If long scans share its thread, a single
 /// yield can take milliseconds.
 pub(crate) const GATHER_TIME: Duration = Duration::from_millis(2);
-
-/// If a batch has more bytes than this, the log writer yields to the other writers on its thread before syncing.
-pub(crate) const LONE_BATCH_BYTES: u64 = 32 << 10;
-
-/// The spacing, in log entries, of the sparse table of file offsets that a cluster node keeps for committed entries in
-/// unsealed segments. The table locates entries that a replica requests again.
-pub(crate) const MARKED_ENTRIES: u64 = 64;
 
 /// The maximum size of one backup read from a log, unless a single frame is larger.
 pub const BACKUP_READ_BYTES: usize = 512 << 10;
@@ -562,18 +487,11 @@ pub(crate) const MAX_TRIM_BATCHES: usize = 2048;
 /// record also advances the grace period by at most this much.
 pub(crate) const GRACE_SAVE_INTERVAL: Duration = Duration::from_secs(3600);
 
-/// The number of random salts that a bucket fetches from the operating system at a time.
-pub(crate) const SALTS_PER_DRAW: usize = 256;
-
-/// The maximum number of a bucket's events that are redacted in one batch. The other buckets are processed before this
-/// bucket's next batch.
-pub(crate) const REDACTION_BATCH_EVENTS: usize = 65_536;
-
 /// The limit on the average rate at which redaction overwrites data.
 pub(crate) const REDACTION_BYTES_PER_SECOND: u64 = 64 << 20;
 
 /// The maximum size of the journal of one redaction batch. A longer journal file is treated as corrupt.
-pub(crate) const MAX_JOURNAL_BYTES: usize = 512 * REDACTION_BATCH_EVENTS;
+pub(crate) const MAX_JOURNAL_BYTES: usize = 512 * super::knobs::REDACTION_BATCH_EVENTS.usual();
 
 /// The maximum delay before a failed redaction is retried. The delay doubles after each failure until it reaches this
 /// limit.
@@ -617,9 +535,6 @@ pub(crate) const COMPACTION_PAUSE_FACTOR: u32 = 15;
 /// The maximum pause between compaction steps, so that compaction also advances on a slow disk. A redaction of the same
 /// segment may be delayed this long.
 pub(crate) const COMPACTION_PAUSE_MAX: Duration = Duration::from_millis(100);
-
-/// The number of bytes that a compaction processes between two pauses.
-pub(crate) const COMPACTION_STEP_BYTES: u64 = 512 << 10;
 
 /// The most frame bytes in a block of a compacted segment. A larger frame gets a block of its own.
 pub(crate) const COMPACTED_BLOCK_BYTES: u64 = 64 << 10;

@@ -27,6 +27,7 @@ pub(crate) mod features;
 pub(crate) mod feed;
 pub(crate) mod hash;
 pub mod id;
+pub(crate) mod knobs;
 pub mod limits;
 pub(crate) mod lines;
 pub(crate) mod matcher;

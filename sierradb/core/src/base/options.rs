@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use crate::base::error::OpenError;
-use crate::base::limits::{self, ZERO_BELOW_BYTES_PER_SECOND};
+use crate::base::knobs::ZERO_BELOW_BYTES_PER_SECOND;
+use crate::base::limits::{self};
 
 /// How disk space is allocated ahead of the end of the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -22,7 +23,8 @@ impl Preallocate {
     #[must_use]
     pub(crate) fn at_rate(self, grown_bytes: u64, elapsed: Duration) -> Self {
         let millis = u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX).max(1);
-        let is_slow = grown_bytes.saturating_mul(1000) / millis <= ZERO_BELOW_BYTES_PER_SECOND;
+        let is_slow =
+            grown_bytes.saturating_mul(1000) / millis <= ZERO_BELOW_BYTES_PER_SECOND.get();
         if is_slow { self } else { Self::Reserve }
     }
 }

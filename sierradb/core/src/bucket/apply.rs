@@ -327,7 +327,7 @@ impl LiveSegment {
 
     /// Whether the segment has grown enough to need a new checkpoint.
     pub(crate) fn wants_delta(&self) -> bool {
-        self.used_len - self.checkpointed_len >= crate::base::limits::DELTA_LOG_BYTES
+        self.used_len - self.checkpointed_len >= crate::base::knobs::DELTA_LOG_BYTES.get()
     }
 }
 

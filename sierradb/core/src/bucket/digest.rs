@@ -5,7 +5,7 @@ use sierradb_io::{DiskError, File};
 use xxhash_rust::xxh3::Xxh3;
 
 use super::seal::SealError;
-use crate::base::limits::DIGEST_READ_BYTES;
+use crate::base::knobs::DIGEST_READ_BYTES;
 
 /// An incremental digest. It reuses the bytes that a frame scan has already read.
 #[derive(Default)]
@@ -47,7 +47,7 @@ impl Digest {
 
     async fn read_up_to(&mut self, file: &dyn File, offset: u64) -> Result<(), DiskError> {
         while self.end < offset {
-            let want = (offset - self.end).min(DIGEST_READ_BYTES);
+            let want = (offset - self.end).min(DIGEST_READ_BYTES.get());
             let buffer = BytesMut::zeroed(usize::try_from(want).unwrap_or(usize::MAX));
             let (mut bytes, read) = file.read_at(buffer, self.end).await;
             bytes.truncate(read?);

@@ -14,7 +14,7 @@ use sierradb_io::{DiskErrorKind, File};
 use super::digest::Digest;
 use super::seal::{Request, SealError};
 use crate::base::extension::idempotency_key;
-use crate::base::limits::RECALLED_FRAMES;
+use crate::base::knobs::RECALLED_FRAMES;
 use crate::checkpoint::delta::LogPosition;
 use crate::index::file::build::{BuildOptions, EventFact, FrameFact, IndexBuilder, LostEventFact};
 use crate::index::file::footer::Format;
@@ -286,7 +286,7 @@ impl<'a> IndexEntries<'a> {
         let next_time = hole.next.as_ref().and_then(append_time_ns);
         let append_time_ns = self.append_time_ns.or(next_time).unwrap_or(0);
         let mut index = before.next_index;
-        for lost in hole.lost.chunks(RECALLED_FRAMES) {
+        for lost in hole.lost.chunks(RECALLED_FRAMES.get()) {
             let (Some(first), Some(last)) = (lost.first(), lost.last()) else { continue };
             let known = memory.recall(*first..=*last);
             if !known.iter().map(|frame| frame.offset).eq(lost.iter().copied()) {

@@ -21,9 +21,8 @@ use sierradb_io::{DiskError, DiskErrorKind, File, mutant, site};
 
 use super::running::Bucket;
 use crate::append::health::{Health, stops_bucket};
-use crate::base::limits::{
-    GROUP_COMMIT_MARK, HANDLE_CHECK_INTERVAL, SPACE_CHECK_INTERVAL, SYNCS_PER_MARKER,
-};
+use crate::base::knobs::SYNCS_PER_MARKER;
+use crate::base::limits::{GROUP_COMMIT_MARK, HANDLE_CHECK_INTERVAL, SPACE_CHECK_INTERVAL};
 use crate::cache::block_cache::BlockCache;
 use crate::checkpoint::sync_marker::{DurableEnd, SyncMarkers};
 use crate::directory::log_space::LogSpace;
@@ -292,7 +291,7 @@ impl LogWriter {
     /// Writes a sync marker (a record of how far the log is synced) after `SYNCS_PER_MARKER` syncs, or when the writer
     /// is idle. Appends are acknowledged without waiting for the marker.
     pub(crate) async fn mark_if_due(&mut self, is_idle: bool) {
-        if self.unmarked >= SYNCS_PER_MARKER || (is_idle && self.unmarked > 0) {
+        if self.unmarked >= SYNCS_PER_MARKER.get() || (is_idle && self.unmarked > 0) {
             self.unmarked = 0;
             let LogEnd { next_index, end_offset, chain, .. } = self.log.active.end();
             let end = DurableEnd { index: next_index - 1, end_offset, chain };

@@ -17,7 +17,7 @@ use tokio::task::yield_now;
 use super::running::Bucket;
 use crate::base::error::ReadError;
 use crate::base::event::{EventRecord, ReadRange};
-use crate::base::limits::{SCAN_CHUNK_EVENTS, SCAN_TURN_BYTES};
+use crate::base::knobs::{SCAN_CHUNK_EVENTS, SCAN_TURN_BYTES};
 use crate::base::note::{self, NoteStream};
 use crate::read::scan::visit_stream;
 use crate::read::visibility::{Showing, Visibility};
@@ -110,8 +110,8 @@ impl Bucket {
             }
             let range = ReadRange {
                 end: end - 1,
-                max_bytes: SCAN_TURN_BYTES,
-                ..ReadRange::from(next, SCAN_CHUNK_EVENTS)
+                max_bytes: SCAN_TURN_BYTES.get(),
+                ..ReadRange::from(next, SCAN_CHUNK_EVENTS.get())
             };
             let mut notes: Vec<EventRecord> = Vec::new();
             let visited = visit_stream(

@@ -31,10 +31,8 @@ use crate::append::waiters::PendingAppend;
 use crate::base::error::{AppendError, ReadError};
 use crate::base::feed::Feed;
 use crate::base::hash::event_id_hash;
-use crate::base::limits::{
-    COLD_READS_AT_ONCE, EXPIRY_INTERVAL, INDEX_REPAIRS_PER_READ, MAX_ROLLED_SEGMENTS,
-    PREFETCHED_HEADS,
-};
+use crate::base::knobs::{COLD_READS_AT_ONCE, PREFETCHED_HEADS};
+use crate::base::limits::{EXPIRY_INTERVAL, INDEX_REPAIRS_PER_READ, MAX_ROLLED_SEGMENTS};
 use crate::base::transaction::{Arrival, Transaction};
 use crate::directory::reserve::Reserve;
 use crate::index::lookup::identify::Wanted;
@@ -204,7 +202,7 @@ impl Bucket {
         Arrival { now: begun, wall_ns }: Arrival,
         term: Option<u64>,
     ) -> PendingAppend {
-        for draft in transaction.events.iter().take(PREFETCHED_HEADS) {
+        for draft in transaction.events.iter().take(PREFETCHED_HEADS.get()) {
             let key = transaction.partition_key;
             self.segment_set.prefetch_head(partition.get(), &draft.stream_id, key);
         }
@@ -328,7 +326,7 @@ impl Bucket {
     async fn read_needs(&self) {
         let mut reads = FuturesUnordered::new();
         loop {
-            let needs = self.admission().take_needs(COLD_READS_AT_ONCE - reads.len());
+            let needs = self.admission().take_needs(COLD_READS_AT_ONCE.get() - reads.len());
             if !needs.is_empty() {
                 self.io.mark(site!("append.cold_read"));
             }
@@ -336,7 +334,7 @@ impl Bucket {
             let first = tokio::select! {
                 biased; // deliver finished reads before starting new ones
                 Some(read) = reads.next() => read,
-                () = self.reader_wake.notified(), if reads.len() < COLD_READS_AT_ONCE => continue,
+                () = self.reader_wake.notified(), if reads.len() < COLD_READS_AT_ONCE.get() => continue,
             };
             let mut ready = vec![first];
             while let Some(Some(read)) = reads.next().now_or_never() {
@@ -492,5 +490,5 @@ fn together<I: IntoIterator, F: Future>(
     items: I,
     work: impl FnMut(I::Item) -> F,
 ) -> impl Stream<Item = F::Output> {
-    stream::iter(items).map(work).buffer_unordered(COLD_READS_AT_ONCE)
+    stream::iter(items).map(work).buffer_unordered(COLD_READS_AT_ONCE.get())
 }

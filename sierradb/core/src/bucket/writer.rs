@@ -25,9 +25,8 @@ use super::running::Bucket;
 use crate::append::frames::{Batch, BatchPlace, Frames, Made};
 use crate::append::health::Health;
 use crate::append::planner::PlanStart;
-use crate::base::limits::{
-    GATHER_TIME, GATHER_TURNS, LARGE_BATCH_APPENDS, LONE_BATCH_APPENDS, LONE_BATCH_BYTES,
-};
+use crate::base::knobs::{GATHER_TURNS, LARGE_BATCH_APPENDS, LONE_BATCH_BYTES};
+use crate::base::limits::{GATHER_TIME, LONE_BATCH_APPENDS};
 use crate::directory::data_dir::locked;
 use crate::segment::file::ActiveSegment;
 
@@ -89,7 +88,7 @@ impl Writer {
             // Yield so that the acknowledged clients can submit appends for the next batch, unless a large batch is
             // already waiting and can be synced meanwhile. A cancelled writer stops at this yield.
             let is_dropped = self.bucket.is_dropped.load(Ordering::Acquire);
-            if is_dropped || self.bucket.admission().untaken_count() < LARGE_BATCH_APPENDS {
+            if is_dropped || self.bucket.admission().untaken_count() < LARGE_BATCH_APPENDS.get() {
                 tokio::task::yield_now().await;
             }
             let is_idle = self.bucket.admission().untaken_count() == 0;
@@ -111,8 +110,10 @@ impl Writer {
         }
         // Each yield lets every other task run once. On an idle thread it returns immediately.
         let begun = self.io.clock().now();
-        for _ in 0..GATHER_TURNS {
-            if appends >= LARGE_BATCH_APPENDS || self.io.clock().now().since(begun) >= GATHER_TIME {
+        for _ in 0..GATHER_TURNS.get() {
+            if appends >= LARGE_BATCH_APPENDS.get()
+                || self.io.clock().now().since(begun) >= GATHER_TIME
+            {
                 return;
             }
             tokio::task::yield_now().await;
@@ -148,7 +149,7 @@ impl Writer {
             return Err(Failure::Poisoned);
         }
         let count = batch.len();
-        let is_small = count <= LONE_BATCH_APPENDS && batch.bytes() <= LONE_BATCH_BYTES;
+        let is_small = count <= LONE_BATCH_APPENDS && batch.bytes() <= LONE_BATCH_BYTES.get();
         let Stored { active, applied } = self.store(batch, is_small && at_work.is_alone()).await?;
         self.writer.stored(active, count);
         if let Some(applied) = applied {

@@ -27,7 +27,8 @@ use tokio::sync::{Semaphore, oneshot};
 
 use super::clock::{Clock, ENTRY_OVERHEAD};
 use super::opened::OpenedFrames;
-use crate::base::limits::{DEFAULT_BLOCK_BYTES, DEFAULT_CACHE_BYTES, LONG_READS, MAX_CACHE_SHARDS};
+use crate::base::knobs::{LONG_READS, MAX_CACHE_SHARDS};
+use crate::base::limits::{DEFAULT_BLOCK_BYTES, DEFAULT_CACHE_BYTES};
 
 /// The minimum capacity of a shard in full blocks, unless the whole cache is smaller.
 const MIN_BLOCKS_PER_SHARD: u64 = 4;
@@ -104,10 +105,10 @@ impl BlockCache {
         let block_cost =
             u64::try_from(block_len).unwrap_or(u64::MAX).saturating_add(ENTRY_OVERHEAD);
         let fitting = options.capacity_bytes / block_cost.saturating_mul(MIN_BLOCKS_PER_SHARD);
-        let count = fitting.clamp(1, MAX_CACHE_SHARDS);
+        let count = fitting.clamp(1, MAX_CACHE_SHARDS.get());
         let share = options.capacity_bytes / count;
         let shards = (0..count).map(|_| Mutex::new(Shard::new(share))).collect();
-        let (next_file, long_reads) = (AtomicU64::new(0), Semaphore::new(LONG_READS));
+        let (next_file, long_reads) = (AtomicU64::new(0), Semaphore::new(LONG_READS.get()));
         let (epoch, opened) =
             (AtomicU64::new(0), OpenedFrames::beside_cache(options.capacity_bytes));
         Self { shards, block_len, next_file, epoch, opened, long_reads }

@@ -21,7 +21,8 @@ use sierradb_io::{DiskError, File};
 
 use super::block_cache::{BlockCache, BlockKey, Entered, FileId};
 use super::opened::OpenedFrame;
-use crate::base::limits::{BLOCK_BYTES, MAX_CACHED_RANGE, UNSTABLE_READ_BYTES};
+use crate::base::knobs::{MAX_CACHED_RANGE, UNSTABLE_READ_BYTES};
+use crate::base::limits::BLOCK_BYTES;
 use crate::segment::frame::{FRAME_HEADER_LEN, FrameHeader, unverified_frame_len};
 
 /// Set in `BlockKey::block` if the cache entry holds consecutive frames instead of an aligned block. The other bits are
@@ -82,7 +83,7 @@ impl CachedFile {
     /// Reads `len` bytes at `offset` (fewer at the end of the file), or returns `None` if that would block. An error
     /// also gives `None`, and is reported when the caller falls back to [`CachedFile::get`].
     pub(crate) fn try_get(&self, offset: u64, len: usize) -> Option<Bytes> {
-        if len > MAX_CACHED_RANGE {
+        if len > MAX_CACHED_RANGE.get() {
             return self.try_read(offset, len);
         }
         let span = Span::new(offset, len, self.cache.block_len())?;
@@ -106,7 +107,7 @@ impl CachedFile {
     pub(crate) fn try_from(&self, offset: u64) -> Option<Bytes> {
         let span = Span::new(offset, 1, self.cache.block_len())?;
         if !self.is_stable(span.last) {
-            return self.try_read(offset, UNSTABLE_READ_BYTES);
+            return self.try_read(offset, UNSTABLE_READ_BYTES.get());
         }
         Some(cut(self.try_block(span.first)?, span.skip, usize::MAX))
     }
@@ -192,9 +193,9 @@ impl CachedFile {
     /// Fails on a disk error.
     pub(crate) async fn get(&self, offset: u64, len: usize) -> Result<Bytes, DiskError> {
         let span = Span::new(offset, len, self.cache.block_len())
-            .filter(|span| len <= MAX_CACHED_RANGE && self.is_stable(span.last));
+            .filter(|span| len <= MAX_CACHED_RANGE.get() && self.is_stable(span.last));
         let Some(span) = span else {
-            let is_long = len > MAX_CACHED_RANGE;
+            let is_long = len > MAX_CACHED_RANGE.get();
             let _place = if is_long { self.cache.long_reads.acquire().await.ok() } else { None };
             return read(self.file.as_ref(), offset, len).await;
         };
@@ -316,7 +317,7 @@ impl FramesLoad {
         let in_pages = end.checked_next_multiple_of(BLOCK_BYTES)? - starts.end();
         Some(Self {
             before,
-            len: before + usize::try_from(in_pages).ok()?.min(UNSTABLE_READ_BYTES),
+            len: before + usize::try_from(in_pages).ok()?.min(UNSTABLE_READ_BYTES.get()),
             max_last_len: file.cache.block_len(),
             stable_len: file.stable_end().saturating_sub(*starts.start()),
         })
@@ -384,7 +385,7 @@ mod tests {
     use super::super::block_cache::CacheOptions;
     use super::super::testing::MemFile;
     use super::*;
-    use crate::base::limits::LONG_READS;
+    use crate::base::knobs::LONG_READS;
 
     const BLOCK: usize = 4096;
 
@@ -454,26 +455,27 @@ mod tests {
 
     #[test]
     fn a_huge_range_bypasses_the_cache() {
-        let (_, cached) = open(MemFile::new(content(MAX_CACHED_RANGE + 9)), u64::MAX);
+        let (_, cached) = open(MemFile::new(content(MAX_CACHED_RANGE.get() + 9)), u64::MAX);
         assert_eq!(
-            get(&cached, 1, MAX_CACHED_RANGE + 1),
-            content(MAX_CACHED_RANGE + 9)[1..][..MAX_CACHED_RANGE + 1]
+            get(&cached, 1, MAX_CACHED_RANGE.get() + 1),
+            content(MAX_CACHED_RANGE.get() + 9)[1..][..MAX_CACHED_RANGE.get() + 1]
         );
         assert_eq!(cached.cache.stats().entries, 0);
     }
 
     #[test]
     fn concurrent_long_reads_are_limited() {
-        let mut file = MemFile::new(content(MAX_CACHED_RANGE + 9));
+        let mut file = MemFile::new(content(MAX_CACHED_RANGE.get() + 9));
         file.gate = Some(Notify::new());
         file.cold.store(true, SeqCst);
         let (file, cached) = open(file, u64::MAX);
-        let mut waiting: Vec<_> =
-            (0..=LONG_READS).map(|_| Box::pin(cached.get(0, MAX_CACHED_RANGE + 1))).collect();
+        let mut waiting: Vec<_> = (0..=LONG_READS.get())
+            .map(|_| Box::pin(cached.get(0, MAX_CACHED_RANGE.get() + 1)))
+            .collect();
         assert!(waiting.iter_mut().all(|read| read.as_mut().now_or_never().is_none()));
         assert_eq!((cached.cache.long_reads.available_permits(), file.reads()), (0, 0));
         drop(waiting);
-        assert_eq!(cached.cache.long_reads.available_permits(), LONG_READS);
+        assert_eq!(cached.cache.long_reads.available_permits(), LONG_READS.get());
     }
 
     #[test]

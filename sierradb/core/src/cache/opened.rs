@@ -24,7 +24,7 @@ use super::block_cache::FileId;
 use crate::base::event::EventPlace;
 use crate::base::extension::{self, ExtensionError};
 use crate::base::hash::{event_id_hash, stream_hash};
-use crate::base::limits::{LARGE_FRAME_EVENTS, MAX_CACHED_RANGE, OPENED_FRAMES_BYTES};
+use crate::base::knobs::{LARGE_FRAME_EVENTS, MAX_CACHED_RANGE, OPENED_FRAMES_BYTES};
 use crate::segment::event_codec::{EventError, EventKeys, event_at, event_keys, first_event_at};
 use crate::segment::frame::{Frame, FrameHeader};
 
@@ -34,8 +34,8 @@ const NUMBER_BITS: u32 = u16::BITS;
 /// Returns true if a frame should be cached in parsed form. That applies to frames with at least `LARGE_FRAME_EVENTS`
 /// events, and to multi-event frames that are too long for the block cache.
 pub(crate) fn is_large(header: &FrameHeader) -> bool {
-    let is_long = usize::try_from(header.body_len).is_ok_and(|len| len > MAX_CACHED_RANGE);
-    header.event_count >= LARGE_FRAME_EVENTS || (header.event_count > 1 && is_long)
+    let is_long = usize::try_from(header.body_len).is_ok_and(|len| len > MAX_CACHED_RANGE.get());
+    header.event_count >= LARGE_FRAME_EVENTS.get() || (header.event_count > 1 && is_long)
 }
 
 /// A verified frame. A large frame (`Opened`) comes with lookup tables for its events.
@@ -268,7 +268,7 @@ impl OpenedFrames {
     /// Creates a cache whose size is an eighth of the block cache's `capacity_bytes`, clamped to fixed limits.
     pub(crate) fn beside_cache(capacity_bytes: u64) -> Self {
         let share = usize::try_from(capacity_bytes / 8).unwrap_or(usize::MAX);
-        let max_bytes = share.clamp(OPENED_FRAMES_BYTES / 8, OPENED_FRAMES_BYTES);
+        let max_bytes = share.clamp(OPENED_FRAMES_BYTES.get() / 8, OPENED_FRAMES_BYTES.get());
         Self { max_bytes, kept: Mutex::default() }
     }
 

@@ -26,7 +26,8 @@ pub(crate) use self::entry::Entry;
 use self::entry::{Owner, versions_of};
 pub(crate) use self::fill::Fill;
 use super::clock::Clock;
-use crate::base::limits::{STREAM_CACHE_SHARDS, STREAM_ENTRY_VERSIONS, UNREAD_EXTENSIONS_MAX};
+use crate::base::knobs::UNREAD_EXTENSIONS_MAX;
+use crate::base::limits::{STREAM_CACHE_SHARDS, STREAM_ENTRY_VERSIONS};
 use crate::base::stats::StreamCacheStats;
 
 /// Identifies a stream.
@@ -138,7 +139,7 @@ impl StreamCache {
         let Some(previous) = version.checked_sub(1) else { return false };
         let key = (hash, self.number_of(previous));
         let shard = self.shard(key);
-        let entry = shard.entries.peek_if_read(&key, UNREAD_EXTENSIONS_MAX);
+        let entry = shard.entries.peek_if_read(&key, UNREAD_EXTENSIONS_MAX.get());
         let end = entry.map(|bytes| versions_of(bytes).end);
         end.is_some_and(|end| end == version || self.bugs.extends_over_gap.is_on())
     }

@@ -17,9 +17,12 @@ use bytes::Bytes;
 use sierradb_io::{DiskError, Io, Mono, mutant, site};
 use tokio::sync::{Mutex, Notify};
 
+use crate::base::knobs::{
+    SPACE_BURST_BYTES, SPACE_STEP_BYTES, SPACE_URGENT_BYTES, ZERO_STEP_BYTES,
+};
 use crate::base::limits::{
-    BLOCK_BYTES, SPACE_BURST_BYTES, SPACE_BURST_PART_OF_FREE, SPACE_LEFT_BYTES, SPACE_RATE_TIME,
-    SPACE_STEP_BYTES, SPACE_URGENT_BYTES, ZERO_BELOW_BYTES_PER_WRITE, ZERO_STEP_BYTES,
+    BLOCK_BYTES, SPACE_BURST_PART_OF_FREE, SPACE_LEFT_BYTES, SPACE_RATE_TIME,
+    ZERO_BELOW_BYTES_PER_WRITE,
 };
 use crate::base::options::Preallocate;
 use crate::segment::file::SegmentFile;
@@ -127,7 +130,7 @@ impl LogSpace {
     /// Sets the end of the log, and wakes the preallocation task if needed.
     pub(crate) fn set_end(&self, end_offset: u64) {
         let before = self.end_offset.swap(end_offset, Ordering::AcqRel);
-        let step = (self.segment_size_bytes / 4).min(ZERO_STEP_BYTES);
+        let step = (self.segment_size_bytes / 4).min(ZERO_STEP_BYTES.get());
         if before > end_offset || before / step != end_offset / step {
             self.wanted.notify_one();
         }
@@ -140,7 +143,7 @@ impl LogSpace {
 
     /// Returns the maximum size of a preallocation step: 16 MiB, or the segment size if that is smaller.
     pub(crate) fn step_bytes(&self) -> u64 {
-        SPACE_STEP_BYTES.min(self.segment_size_bytes)
+        SPACE_STEP_BYTES.get().min(self.segment_size_bytes)
     }
 
     /// Returns the zeros that pad a write from `end_offset` to the end of its block, if that space is preallocated.
@@ -175,7 +178,8 @@ impl LogSpace {
             return 0;
         }
         let ready = self.spaces.lock().await.active.mark().get();
-        let goal = end_offset.next_multiple_of(SPACE_URGENT_BYTES).min(self.segment_size_bytes);
+        let goal =
+            end_offset.next_multiple_of(SPACE_URGENT_BYTES.get()).min(self.segment_size_bytes);
         if ready >= end_offset { 0 } else { goal.saturating_sub(ready) }
     }
 
@@ -281,7 +285,7 @@ impl LogSpace {
         let end_offset = self.end_offset.load(Ordering::Acquire);
         if spaces.active.wants_step(end_offset) {
             let ready = spaces.active.mark().get().saturating_sub(end_offset);
-            let is_urgent = ready < SPACE_URGENT_BYTES;
+            let is_urgent = ready < SPACE_URGENT_BYTES.get();
             let haste = if is_urgent { Haste::NobodyWrites } else { Haste::WriterWrites(&self.io) };
             let mode = self.next_mode(&mut spaces);
             spaces.active.step(mode, haste).await?;
@@ -319,7 +323,8 @@ impl LogSpace {
         let end_offset = self.end_offset.load(Ordering::Acquire);
         let is_in_first = spaces.active_number <= 1;
         let log_bytes = if is_in_first { end_offset } else { self.segment_size_bytes };
-        let wanted = log_bytes.min(SPACE_BURST_BYTES).min(free_bytes / SPACE_BURST_PART_OF_FREE);
+        let wanted =
+            log_bytes.min(SPACE_BURST_BYTES.get()).min(free_bytes / SPACE_BURST_PART_OF_FREE);
         let ready_before = spaces.ready_bytes(end_offset);
         if ready_before >= wanted {
             return Ok(is_taken_back);
@@ -588,15 +593,15 @@ mod tests {
         let dir = folder.path().to_owned();
         sierradb_io::os::wait(async move {
             let io = Io::os();
-            let size = 3 * SPACE_STEP_BYTES;
+            let size = 3 * SPACE_STEP_BYTES.get();
             let space = SegmentSpace::create(&io, &dir, 1, size).await.unwrap();
             let file = space.file().clone();
             let log_space =
                 LogSpace::new(io, dir, size, Preallocate::Zero, 1, space, Arc::new(Notify::new()));
-            log_space.reach(SPACE_STEP_BYTES).await.unwrap();
-            log_space.set_end(SPACE_STEP_BYTES + 1);
+            log_space.reach(SPACE_STEP_BYTES.get()).await.unwrap();
+            log_space.set_end(SPACE_STEP_BYTES.get() + 1);
             for step in [0, 1] {
-                let at = SPACE_STEP_BYTES + step * ZERO_STEP_BYTES;
+                let at = SPACE_STEP_BYTES.get() + step * ZERO_STEP_BYTES.get();
                 let noise = bytes::Bytes::from_static(&[7]);
                 file.write_all_at(vec![noise], at).await.unwrap();
                 assert!(log_space.prepare_for_burst(u64::MAX).await.unwrap());
@@ -615,7 +620,10 @@ mod tests {
             let tight = 64 * 16 * MIB;
             assert_eq!(ready_in_quiet_times(&log_space, 0, tight).await, 16 * MIB);
             assert_eq!(ready_in_quiet_times(&log_space, 0, tight + 64).await, 32 * MIB);
-            assert_eq!(ready_in_quiet_times(&log_space, 0, u64::MAX).await, SPACE_BURST_BYTES);
+            assert_eq!(
+                ready_in_quiet_times(&log_space, 0, u64::MAX).await,
+                SPACE_BURST_BYTES.get()
+            );
             log_space.stop();
             assert!(!log_space.prepare_for_burst(u64::MAX).await.unwrap());
         });

@@ -18,7 +18,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use sierradb_io::{DiskError, DiskErrorKind, Io, OpenOptions};
 use tokio::sync::Notify;
 
-use crate::base::limits::{RESERVE_RAISE_FACTOR, SPACE_STEP_BYTES};
+use crate::base::knobs::SPACE_STEP_BYTES;
+use crate::base::limits::RESERVE_RAISE_FACTOR;
 
 /// The name of the marker file that allows raising the free space reserve for compaction. It is created once the disk
 /// has had enough free space for the larger reserve.
@@ -67,7 +68,7 @@ impl Reserve {
     /// Returns the free space at which appends are accepted again: the reserve plus one preallocation step. Without
     /// that margin, the next preallocation would block appends again.
     pub(crate) fn resume_bytes(&self) -> u64 {
-        self.bytes().saturating_add(SPACE_STEP_BYTES.min(self.segment_size_bytes))
+        self.bytes().saturating_add(SPACE_STEP_BYTES.get().min(self.segment_size_bytes))
     }
 
     /// Returns the space that must stay free when a log grows for ordinary appends.
@@ -78,7 +79,7 @@ impl Reserve {
     /// Returns the disk space that a segment rewrite must leave free, so that internal log records can still be
     /// written.
     pub(crate) fn rewrite_floor_bytes(&self) -> u64 {
-        (self.bytes() / 16).min(SPACE_STEP_BYTES)
+        (self.bytes() / 16).min(SPACE_STEP_BYTES.get())
     }
 
     pub(crate) fn segment_size_bytes(&self) -> u64 {

@@ -15,7 +15,7 @@ use xxhash_rust::xxh3::Xxh3;
 use super::filler::{Filler, blacken, letters_for_secret};
 use super::users;
 use crate::base::extension;
-use crate::base::limits::{EXPORT_PIECE_BYTES, MIN_READ_AHEAD_BYTES};
+use crate::base::knobs::{EXPORT_PIECE_BYTES, MIN_READ_AHEAD_BYTES};
 use crate::base::note::NoteStream;
 use crate::index::removed::EventSet;
 use crate::index::removed::frames::has_notes;
@@ -104,8 +104,8 @@ impl Rewriter {
     /// # Errors
     /// Fails on a disk error.
     pub(super) async fn next(&mut self) -> Result<Option<Bytes>, DiskError> {
-        while self.offset < self.end && self.out.len() < EXPORT_PIECE_BYTES {
-            let bytes = self.window.at_least(self.offset, MIN_READ_AHEAD_BYTES).await?;
+        while self.offset < self.end && self.out.len() < EXPORT_PIECE_BYTES.get() {
+            let bytes = self.window.at_least(self.offset, MIN_READ_AHEAD_BYTES.get()).await?;
             let bytes = self.up_to_end(bytes);
             if bytes.is_empty() {
                 break; // the file has become shorter

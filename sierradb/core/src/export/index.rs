@@ -5,7 +5,7 @@ use sierradb_io::{DiskError, File};
 use xxhash_rust::xxh3::Xxh3;
 
 use super::frames::Link;
-use crate::base::limits::DIGEST_READ_BYTES;
+use crate::base::knobs::DIGEST_READ_BYTES;
 use crate::index::file::footer::Footer;
 use crate::index::file::page::{HEADER_LEN, PagePlace};
 
@@ -51,7 +51,8 @@ pub(crate) fn with_footer(page: &[u8], pages: u32, footer: &Footer) -> Bytes {
 pub(super) async fn digest(file: &dyn File) -> Result<u128, DiskError> {
     let (mut hasher, mut offset) = (Xxh3::new(), 0);
     loop {
-        let buffer = BytesMut::zeroed(usize::try_from(DIGEST_READ_BYTES).unwrap_or(usize::MAX));
+        let buffer =
+            BytesMut::zeroed(usize::try_from(DIGEST_READ_BYTES.get()).unwrap_or(usize::MAX));
         let (mut bytes, read) = file.read_at(buffer, offset).await;
         bytes.truncate(read?);
         if bytes.is_empty() {

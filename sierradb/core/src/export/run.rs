@@ -14,7 +14,7 @@ use super::frames::{Link, Links, Rewriter};
 use super::index::{Rewritten, digest, footer_for};
 use super::plan::{self, Job, Take};
 use super::users::SharedUsers;
-use crate::base::limits::EXPORT_PIECE_BYTES;
+use crate::base::knobs::EXPORT_PIECE_BYTES;
 use crate::checkpoint::PAGE_LEN;
 use crate::directory::offline::open_segment;
 use crate::index::removed::EventSet;
@@ -192,7 +192,7 @@ impl Export {
                 if left == 0 {
                     return Ok(Some(std::mem::take(rest)).filter(|rest| !rest.is_empty()));
                 }
-                let buffer = BytesMut::zeroed(left.min(EXPORT_PIECE_BYTES));
+                let buffer = BytesMut::zeroed(left.min(EXPORT_PIECE_BYTES.get()));
                 let (mut bytes, read) = file.read_at(buffer, *offset).await;
                 bytes.truncate(read?);
                 *offset += to_u64(bytes.len());
@@ -285,7 +285,7 @@ impl Body {
 async fn used_len(file: &dyn File, len: u64) -> Result<u64, DiskError> {
     let mut end = len;
     while end > 0 {
-        let start = (end - 1) / to_u64(EXPORT_PIECE_BYTES) * to_u64(EXPORT_PIECE_BYTES);
+        let start = (end - 1) / to_u64(EXPORT_PIECE_BYTES.get()) * to_u64(EXPORT_PIECE_BYTES.get());
         let piece = usize::try_from(end - start).unwrap_or(usize::MAX);
         let (bytes, read) = file.read_at(BytesMut::zeroed(piece), start).await;
         let read = read?;

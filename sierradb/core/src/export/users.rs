@@ -13,7 +13,7 @@ use uuid::Uuid;
 
 use super::plan::{Job, Take};
 use crate::base::features::Feature;
-use crate::base::limits::EXPORT_PIECE_BYTES;
+use crate::base::knobs::EXPORT_PIECE_BYTES;
 use crate::base::note::{self, NoteStream};
 use crate::directory::data_dir::bucket_dir;
 use crate::directory::manifest::Manifest;
@@ -80,7 +80,8 @@ async fn has_note(io: &Io, path: &Path) -> Result<bool, DiskError> {
     let is_start = |it: &[u8]| it.starts_with(key.as_bytes()) && it.ends_with(stream_id.as_bytes());
     let (mut bytes, mut offset) = (Vec::new(), 0);
     loop {
-        let (mut piece, read) = file.read_at(BytesMut::zeroed(EXPORT_PIECE_BYTES), offset).await;
+        let (mut piece, read) =
+            file.read_at(BytesMut::zeroed(EXPORT_PIECE_BYTES.get()), offset).await;
         piece.truncate(read?);
         if piece.is_empty() {
             return Ok(false);

@@ -55,7 +55,8 @@ use crate::base::error::ReadError;
 use crate::base::event::EventPlace;
 use crate::base::feed::Feed;
 use crate::base::hash::{event_id_hash, stream_hash};
-use crate::base::limits::{INLINE_FILTERS, PREFETCHED_FRAMES};
+use crate::base::knobs::INLINE_FILTERS;
+use crate::base::limits::PREFETCHED_FRAMES;
 use crate::base::stats::DamagedPlace;
 use crate::cache::fetch::{self, Keep};
 use crate::cache::opened::{OpenedFrame, ReadFrame, is_large};
@@ -349,7 +350,7 @@ impl SegmentSet {
     /// so `false` means that the id may or may not be present.
     pub(crate) fn rules_out_event(&self, sealed: &Sealed, event_id: Uuid) -> bool {
         let (hash, sources) = (event_id_hash(self.hash_seed, &event_id), sealed.sources());
-        sources.len() <= INLINE_FILTERS
+        sources.len() <= INLINE_FILTERS.get()
             && sources.iter().rev().all(|source| source.lacks_event(&event_id, hash))
     }
 

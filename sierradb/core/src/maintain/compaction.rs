@@ -21,10 +21,11 @@ use tokio::sync::Notify;
 use super::compaction_gain::gain_percent;
 use super::retries::Retries;
 use crate::base::feed::Feed;
+use crate::base::knobs::COMPACTION_STEP_BYTES;
 use crate::base::limits::{
     COMPACTION_PAUSE_FACTOR, COMPACTION_PAUSE_MAX, COMPACTION_SHARE_PERCENT,
-    COMPACTION_SHARE_PERCENT_WHEN_FULL, COMPACTION_STEP_BYTES, COMPACTION_WAIT_MS,
-    COMPACTION_WAIT_PERCENT, REMOVAL_CHECK_INTERVAL,
+    COMPACTION_SHARE_PERCENT_WHEN_FULL, COMPACTION_WAIT_MS, COMPACTION_WAIT_PERCENT,
+    REMOVAL_CHECK_INTERVAL,
 };
 use crate::bucket::open_buckets::{OpenBucket, OpenBuckets};
 use crate::bucket::running::Bucket;
@@ -244,7 +245,7 @@ impl Job<'_> {
         let flags_of = |partition, sequence| {
             self.removed.get(&partition).map_or(EventFlags::NONE, |it| it.final_flags(sequence))
         };
-        let step_bytes = COMPACTION_STEP_BYTES.min(reserve.segment_size_bytes());
+        let step_bytes = COMPACTION_STEP_BYTES.get().min(reserve.segment_size_bytes());
         let mut compactor = Compactor::begin(io, dir, file.number, Arc::clone(&file.raw)).await?;
         loop {
             if reserve.measure(io).await? < reserve.rewrite_floor_bytes() + step_bytes {

@@ -15,9 +15,8 @@ use bytes::Bytes;
 use sierradb_io::{File, Shutdown, site};
 
 use super::indexes::{Indexes, report};
-use crate::base::limits::{
-    MERGE_BYTES_PER_SECOND, MERGE_SYNC_BYTES, RUN_READ_ATTEMPTS, START_READ_PAUSE,
-};
+use crate::base::knobs::MERGE_SYNC_BYTES;
+use crate::base::limits::{MERGE_BYTES_PER_SECOND, RUN_READ_ATTEMPTS, START_READ_PAUSE};
 use crate::bucket::open_buckets::OpenBucket;
 use crate::bucket::running::Bucket;
 use crate::index::file::index_file::Draft;
@@ -217,7 +216,7 @@ impl Output for Paced<'_> {
         let due = clock.now() + Duration::from_micros(len * 1_000_000 / MERGE_BYTES_PER_SECOND);
         self.draft.append(pages).await?;
         indexes.merged_bytes.fetch_add(len, Ordering::Relaxed);
-        if self.draft.len - self.synced_len >= MERGE_SYNC_BYTES {
+        if self.draft.len - self.synced_len >= MERGE_SYNC_BYTES.get() {
             self.draft.file.sync_data().await?;
             self.synced_len = self.draft.len;
             self.merger.check_space(self.expected_bytes, self.draft.len).await?;

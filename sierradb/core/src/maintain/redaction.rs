@@ -19,10 +19,10 @@ use sierradb_io::{Io, Mono, Shutdown, mutant, site};
 use crate::base::extension;
 use crate::base::feed::Feed;
 use crate::base::hash::{Term, stream_hash, term_hash};
+use crate::base::knobs::REDACTION_BATCH_EVENTS;
 use crate::base::limits::{
-    REDACTION_BATCH_EVENTS, REDACTION_BYTES_PER_SECOND, REDACTION_RETRY_MAX,
-    REMOVAL_CHECK_INTERVAL, REMOVALS_SAVE_BYTES_PER_SECOND, REMOVALS_SAVE_PAUSE_MAX,
-    REMOVALS_SAVE_PAUSE_PER_NOTE,
+    REDACTION_BYTES_PER_SECOND, REDACTION_RETRY_MAX, REMOVAL_CHECK_INTERVAL,
+    REMOVALS_SAVE_BYTES_PER_SECOND, REMOVALS_SAVE_PAUSE_MAX, REMOVALS_SAVE_PAUSE_PER_NOTE,
 };
 use crate::bucket::open_buckets::{OpenBucket, OpenBuckets};
 use crate::bucket::running::Bucket;
@@ -101,7 +101,7 @@ impl Schedule {
         let mut round = Round { open, batch, done, failure: None, bytes: 0 };
         let outcome = round.run(self.skipped).await;
         let failed = usize::try_from(round.batch.len() - round.done.len()).unwrap_or(0);
-        self.skipped = if round.batch.len() == REDACTION_BATCH_EVENTS as u64 {
+        self.skipped = if round.batch.len() == REDACTION_BATCH_EVENTS.get() as u64 {
             self.skipped + failed
         } else {
             0
@@ -215,7 +215,7 @@ impl Round<'_> {
             .hidden
             .is_some_and(|hidden| bucket.feed.watermark(hidden) >= state.next_sequence)
         {
-            let events = state.unredacted.iter().skip(skipped).take(REDACTION_BATCH_EVENTS);
+            let events = state.unredacted.iter().skip(skipped).take(REDACTION_BATCH_EVENTS.get());
             events.for_each(|(partition, sequence)| self.batch.insert(partition, sequence));
         }
         (state.notes, state.unredacted.len())

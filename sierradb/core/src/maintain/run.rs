@@ -15,10 +15,10 @@ use tokio::sync::Notify;
 use super::checkpoint::extend_checkpoint;
 use super::live_secondary;
 use super::notes::{Notes, look_again};
+use crate::base::knobs::{SEAL_AT_ONCE_BYTES, SEAL_BURST_BYTES_PER_SECOND};
 use crate::base::limits::{
-    CHECKPOINT_IDLE_INTERVAL, INDEX_REBUILD_PAUSE, MAX_ROLLED_SEGMENTS, SEAL_AT_ONCE_BYTES,
-    SEAL_AT_ONCE_INDEX_BYTES, SEAL_ATTEMPTS, SEAL_BURST_BYTES_PER_SECOND, SEAL_RETRY_INTERVAL,
-    SEAL_RETRY_MAX, SEAL_WATCH_INTERVAL,
+    CHECKPOINT_IDLE_INTERVAL, INDEX_REBUILD_PAUSE, MAX_ROLLED_SEGMENTS, SEAL_AT_ONCE_INDEX_BYTES,
+    SEAL_ATTEMPTS, SEAL_RETRY_INTERVAL, SEAL_RETRY_MAX, SEAL_WATCH_INTERVAL,
 };
 use crate::bucket::open_buckets::{OpenBucket, OpenBuckets};
 use crate::bucket::seal::{SealError, mend, note, oldest_rolled, seal_next};
@@ -192,7 +192,7 @@ impl Growth {
                 self.watched = Some((now, end));
                 let grown = if before.0 == end.0 { end.1.saturating_sub(before.1) } else { end.1 };
                 let millis = u64::try_from(now.since(since).as_millis()).unwrap_or(u64::MAX);
-                grown.saturating_mul(1000) / millis.max(1) >= SEAL_BURST_BYTES_PER_SECOND
+                grown.saturating_mul(1000) / millis.max(1) >= SEAL_BURST_BYTES_PER_SECOND.get()
             }
             None => {
                 self.watched = Some((now, end));
@@ -215,7 +215,7 @@ impl Kept {
             let rolled = segments.live.iter().filter(|segment| segment.is_rolled).count();
             let is_worth_it = segments.live.first().is_some_and(|first| {
                 first.is_rolled
-                    && first.used_len >= SEAL_AT_ONCE_BYTES
+                    && first.used_len >= SEAL_AT_ONCE_BYTES.get()
                     && first.index.memory_bytes() + first.secondary.memory_bytes()
                         <= SEAL_AT_ONCE_INDEX_BYTES
             });
@@ -285,7 +285,7 @@ mod tests {
 
     #[test]
     fn write_burst_is_reported_until_log_growth_falls_below_the_threshold() {
-        const FAST: u64 = SEAL_BURST_BYTES_PER_SECOND;
+        const FAST: u64 = SEAL_BURST_BYTES_PER_SECOND.usual();
         let mut growth = Growth::default();
         for (millis, end, may_be_burst) in [
             (0, (1, 0), true), // not measured yet

@@ -20,9 +20,10 @@ use sierradb_io::{Io, Mono, Shutdown, mutant, site};
 use tokio::sync::Notify;
 
 use super::indexes::report;
+use crate::base::knobs::SCRUB_PIECE_BYTES;
 use crate::base::limits::{
     DEFAULT_SCRUB_BYTES_PER_SECOND, DEFAULT_SCRUB_INTERVAL, MAX_NOTE_BYTES, MAX_SCRUB_INTERVAL,
-    SCRUB_FIRST_PAUSE, SCRUB_NOTE_INTERVAL, SCRUB_PIECE_BYTES,
+    SCRUB_FIRST_PAUSE, SCRUB_NOTE_INTERVAL,
 };
 use crate::base::lines;
 use crate::base::stats::ScrubStats;
@@ -303,7 +304,7 @@ impl Scrub {
         for page in 0..pages {
             check(page).await?;
             unpaid += PAGE_LEN as u64;
-            if unpaid >= SCRUB_PIECE_BYTES {
+            if unpaid >= SCRUB_PIECE_BYTES.get() {
                 self.pay(std::mem::take(&mut unpaid)).await;
             }
         }
@@ -322,7 +323,7 @@ impl Scrub {
         loop {
             let offset = reader.segment().end().end_offset;
             let is_at_end = offset >= target.end_offset;
-            if is_at_end || offset - paid >= SCRUB_PIECE_BYTES {
+            if is_at_end || offset - paid >= SCRUB_PIECE_BYTES.get() {
                 self.pay(offset - std::mem::replace(&mut paid, offset)).await;
             }
             if is_at_end {

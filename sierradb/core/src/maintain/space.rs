@@ -6,7 +6,8 @@ use sierradb_io::{DiskError, DiskErrorKind, Io, Mono, Shutdown, site};
 use tokio::sync::Notify;
 
 use crate::append::health::stops_bucket;
-use crate::base::limits::{SPACE_CHECK_INTERVAL, SPACE_QUIET_BYTES, SPACE_QUIET_TIME};
+use crate::base::knobs::SPACE_QUIET_BYTES;
+use crate::base::limits::{SPACE_CHECK_INTERVAL, SPACE_QUIET_TIME};
 use crate::bucket::open_buckets::{OpenBucket, OpenBuckets};
 use crate::bucket::running::Bucket;
 use crate::directory::log_space::LogSpace;
@@ -35,7 +36,7 @@ impl Quiet {
     /// Returns the time at which the logs will have been idle long enough to preallocate extra space, or `None` if they
     /// already have.
     fn begins(&mut self, now: Mono, grown_bytes: u64) -> Option<Mono> {
-        if grown_bytes.abs_diff(self.grown_bytes) >= SPACE_QUIET_BYTES {
+        if grown_bytes.abs_diff(self.grown_bytes) >= SPACE_QUIET_BYTES.get() {
             *self = Self { since: now, grown_bytes, is_used: false };
         }
         let begins = if self.is_used { Mono(u64::MAX) } else { self.since + SPACE_QUIET_TIME };
@@ -102,7 +103,7 @@ impl SpaceWatch {
         let mut has_more = false;
         for open in self.buckets.each() {
             let OpenBucket { bucket, space, .. } = &*open;
-            if self.grown_bytes().abs_diff(grown_then) >= SPACE_QUIET_BYTES {
+            if self.grown_bytes().abs_diff(grown_then) >= SPACE_QUIET_BYTES.get() {
                 return false;
             }
             if bucket.is_read_only() {

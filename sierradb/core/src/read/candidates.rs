@@ -12,7 +12,7 @@ use tokio::task::yield_now;
 
 use super::own_stream::OwnStream;
 use crate::base::hash::{Term, term_hash};
-use crate::base::limits::SEARCH_TURN_WORK;
+use crate::base::knobs::SEARCH_TURN_WORK;
 use crate::base::search_query::Search;
 use crate::index::file::run::Span;
 use crate::index::lookup::SegmentSet;
@@ -39,7 +39,7 @@ impl Work {
     /// Adds `units` of work, and periodically yields to other tasks.
     pub(super) async fn add(&mut self, units: u64) {
         self.done += units;
-        if self.done - self.yielded_at >= SEARCH_TURN_WORK {
+        if self.done - self.yielded_at >= SEARCH_TURN_WORK.get() {
             self.yielded_at = self.done;
             yield_now().await;
         }

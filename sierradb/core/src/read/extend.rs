@@ -5,7 +5,7 @@ use bytes::Bytes;
 
 use super::pick::{event_ref, transaction_id};
 use crate::base::hash::stream_hash;
-use crate::base::limits::JOINED_FRAME_BYTES;
+use crate::base::knobs::JOINED_FRAME_BYTES;
 use crate::cache::streams::{Fill, StreamName};
 use crate::index::lookup::SegmentSet;
 use crate::segment::event_codec::{EventKeys, event_keys, timed_event_keys};
@@ -52,7 +52,7 @@ pub(crate) fn extend_streams_of_replica(
         segment_set.streams.awaits(hash, event.stream_version)
     };
     if header.kind.has_events()
-        && header.frame_len() <= JOINED_FRAME_BYTES
+        && header.frame_len() <= JOINED_FRAME_BYTES.get()
         && timed_event_keys(&header, body)
             .is_ok_and(|(.., events)| events.flatten().any(is_awaited))
     {

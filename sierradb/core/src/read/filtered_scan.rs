@@ -10,9 +10,8 @@ use super::scan::visit_partition;
 use super::visibility::Visibility;
 use crate::base::error::ReadError;
 use crate::base::event::{EventRef, EventVisitor, ReadRange};
-use crate::base::limits::{
-    SCAN_CHUNK_EVENTS, SCAN_TURN_BYTES, SEARCH_GAP_EVENTS, SEARCH_UNIT_BYTES,
-};
+use crate::base::knobs::{SCAN_CHUNK_EVENTS, SCAN_TURN_BYTES, SEARCH_GAP_EVENTS};
+use crate::base::limits::SEARCH_UNIT_BYTES;
 use crate::base::search_query::{Matches, Search};
 use crate::index::lookup::SegmentSet;
 use crate::segment::event_codec::append_time_of_body;
@@ -42,7 +41,7 @@ pub(crate) async fn search(
     let (mut found, mut work) = (Collector::new(search, range), Work::new(work));
     // Start with a small batch of candidates and double it each time, because a search for a few events usually finds
     // them early.
-    let mut run_events = range.max_events.clamp(1, SCAN_CHUNK_EVENTS);
+    let mut run_events = range.max_events.clamp(1, SCAN_CHUNK_EVENTS.get());
     let first = visibility.skip(range.start..end);
     found.matches.next = first;
     while found.matches.next < end && !found.is_full && !work.is_spent() {
@@ -55,7 +54,7 @@ pub(crate) async fn search(
             Ok(()) | Err(_) => break,
         }
         found.matches.next = visibility.skip(found.matches.next..end);
-        run_events = (2 * run_events).min(SCAN_CHUNK_EVENTS);
+        run_events = (2 * run_events).min(SCAN_CHUNK_EVENTS.get());
     }
     let next = visibility.skip(found.matches.next..end);
     let trimmed =
@@ -86,7 +85,7 @@ async fn next_run(
             }
         }
         let is_complete =
-            position - run.end > SEARCH_GAP_EVENTS || position - run.start >= max_events;
+            position - run.end > SEARCH_GAP_EVENTS.get() || position - run.start >= max_events;
         if is_complete || position == left.end || work.is_spent() {
             return (run, position);
         }
@@ -104,8 +103,8 @@ async fn read_run(
     work: &mut Work,
 ) -> Result<(), ReadError> {
     while found.matches.next < end {
-        let part = ReadRange::from(found.matches.next, SCAN_CHUNK_EVENTS);
-        let part = ReadRange { end: end - 1, max_bytes: SCAN_TURN_BYTES, ..part };
+        let part = ReadRange::from(found.matches.next, SCAN_CHUNK_EVENTS.get());
+        let part = ReadRange { end: end - 1, max_bytes: SCAN_TURN_BYTES.get(), ..part };
         let visited = visit_partition(segment_set, partition, part, visibility, found).await?;
         if !visited.has_more && !found.is_full {
             found.matches.next = end; // the last events may be trimmed

@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 use crate::base::error::ReadError;
 use crate::base::event::Direction;
-use crate::base::limits::PREFETCHED_INDEX_PAGES;
+use crate::base::knobs::PREFETCHED_INDEX_PAGES;
 use crate::index::lookup::file_search::{Part, Search};
 use crate::index::lookup::identify::Wanted;
 use crate::index::lookup::sources::Sealed;
@@ -44,7 +44,7 @@ pub(super) async fn of_stream(
     let mut parts = Vec::with_capacity(USUAL_PARTS);
     let mut outcome = collect(segment_set, &sealed, stream, &left, &mut parts).await;
     if parts.len() > 1 {
-        for Part { segment, entry } in parts.iter().take(PREFETCHED_INDEX_PAGES) {
+        for Part { segment, entry } in parts.iter().take(PREFETCHED_INDEX_PAGES.get()) {
             segment.index.prefetch_stream_offsets(entry);
         }
     }
@@ -131,14 +131,14 @@ async fn collect<'a>(
     let mut search = Search::new(segment_set, sealed);
     // A read that starts above version 0 rarely needs old index files, so prefetch them in growing groups of 1, 2, 4
     // and so on.
-    let mut together = if versions.start == 0 { PREFETCHED_INDEX_PAGES } else { 1 };
+    let mut together = if versions.start == 0 { PREFETCHED_INDEX_PAGES.get() } else { 1 };
     let mut requested = 0;
     loop {
         if requested == 0 {
             if together > 1 {
                 search.prefetch_parts(stream.hash, together);
             }
-            (requested, together) = (together, (2 * together).min(PREFETCHED_INDEX_PAGES));
+            (requested, together) = (together, (2 * together).min(PREFETCHED_INDEX_PAGES.get()));
         }
         requested -= 1;
         let Some(found) = search.next_parts(stream.hash).await? else { return Ok(()) };

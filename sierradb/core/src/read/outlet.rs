@@ -5,7 +5,7 @@ use tokio::task::yield_now;
 
 use super::visibility::Visibility;
 use crate::base::event::{Direction, EventRef, EventVisitor, ReadRange, Visited};
-use crate::base::limits::{SCAN_CHUNK_EVENTS, SCAN_TURN_BYTES};
+use crate::base::knobs::{SCAN_CHUNK_EVENTS, SCAN_TURN_BYTES};
 use crate::cache::streams::Entry;
 
 /// A non-empty range of versions or sequences, both ends included.
@@ -82,7 +82,7 @@ impl<'a> Outlet<'a> {
         visitor: &'a mut dyn EventVisitor,
     ) -> Self {
         let expected = usize::try_from(window.len()).unwrap_or(usize::MAX);
-        visitor.expect(expected.min(range.max_events).min(SCAN_CHUNK_EVENTS));
+        visitor.expect(expected.min(range.max_events).min(SCAN_CHUNK_EVENTS.get()));
         Self {
             range,
             visibility,
@@ -102,7 +102,7 @@ impl<'a> Outlet<'a> {
 
     /// Yields to other tasks if at least `SCAN_TURN_BYTES` were processed since the last yield.
     pub(super) async fn take_turn(&mut self) {
-        if self.turn_bytes >= SCAN_TURN_BYTES {
+        if self.turn_bytes >= SCAN_TURN_BYTES.get() {
             self.turn_bytes = 0;
             yield_now().await;
         }

@@ -10,7 +10,7 @@ use super::scan::visit_stream;
 use super::visibility::Visibility;
 use crate::base::error::ReadError;
 use crate::base::event::{Direction, EventRef, EventVisitor, ReadRange};
-use crate::base::limits::SEARCH_OWN_STREAM_EVENTS;
+use crate::base::knobs::SEARCH_OWN_STREAM_EVENTS;
 use crate::index::lookup::SegmentSet;
 
 /// A cursor over the partition sequences of one stream's events.
@@ -95,7 +95,7 @@ impl<'a> OwnStream<'a> {
             }
             tried = low.midpoint(high);
         }
-        let numbers = self.read(ReadRange::from(low, SEARCH_OWN_STREAM_EVENTS), work).await?;
+        let numbers = self.read(ReadRange::from(low, SEARCH_OWN_STREAM_EVENTS.get()), work).await?;
         self.next_version = low + numbers.len() as u64;
         self.ahead.extend(numbers.iter().map(|(_, sequence)| sequence));
         Ok(numbers.is_empty().then_some(Step::Read(u64::MAX)))

@@ -12,7 +12,7 @@ use super::visibility::{Showing, Visibility};
 use crate::base::error::ReadError;
 use crate::base::event::{Direction, EventVisitor, ReadRange, Visited};
 use crate::base::extension::{SALT_HEADER, SALT_LEN};
-use crate::base::limits::SCAN_CHUNK_EVENTS;
+use crate::base::knobs::SCAN_CHUNK_EVENTS;
 use crate::cache::fetch::Keep;
 use crate::cache::opened::ReadFrame;
 use crate::cache::streams::{Fill, StreamName};
@@ -126,7 +126,7 @@ async fn read_window(
             left = window.skip(part.len(), range.direction);
             continue;
         }
-        let chunk = window.take(out.room().min(SCAN_CHUNK_EVENTS), range.direction);
+        let chunk = window.take(out.room().min(SCAN_CHUNK_EVENTS.get()), range.direction);
         let read = read_chunk(segment_set, source, chunk, out, fill.as_mut()).await?;
         left = window.skip(read, range.direction);
         if let (Source::Partition { .. }, Some(removed)) = (source, out.visibility.trims()) {

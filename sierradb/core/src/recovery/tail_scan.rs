@@ -15,7 +15,7 @@ use std::sync::Arc;
 
 use sierradb_io::{DiskError, File};
 
-use crate::base::limits::MIN_READ_AHEAD_BYTES;
+use crate::base::knobs::MIN_READ_AHEAD_BYTES;
 use crate::segment::around::Unreadable;
 use crate::segment::file::{LogEnd, SEGMENT_FIELDS_LEN};
 use crate::segment::frame::{self, FRAME_ALIGN, FRAME_HEADER_LEN, Frame, FrameHeader, SECTOR};
@@ -161,7 +161,7 @@ pub(crate) async fn inspect(
     };
     let mut offset = start;
     while offset < window.len() {
-        let bytes = window.at_least(offset, MIN_READ_AHEAD_BYTES).await?;
+        let bytes = window.at_least(offset, MIN_READ_AHEAD_BYTES.get()).await?;
         let zeros = leading_zero_steps(&bytes);
         if zeros > 0 {
             offset += zeros;

@@ -11,7 +11,8 @@ use sierradb_io::{Io, OpenOptions};
 
 use super::error::{RepairError, lock};
 use super::tail::{self, LostPartition};
-use crate::base::limits::{MAX_LOST_FRAMES_LISTED, MIN_READ_AHEAD_BYTES};
+use crate::base::knobs::MIN_READ_AHEAD_BYTES;
+use crate::base::limits::MAX_LOST_FRAMES_LISTED;
 use crate::directory::data_dir::bucket_dir;
 use crate::directory::offline::open_segment;
 use crate::recovery::tail_scan::leading_zero_steps;
@@ -112,7 +113,7 @@ impl Search {
         let mut offset = FIRST_FRAME_OFFSET;
         let mut open: Option<Hole> = None;
         while offset < window.len() && self.next_index <= last_index {
-            let bytes = window.at_least(offset, MIN_READ_AHEAD_BYTES).await?;
+            let bytes = window.at_least(offset, MIN_READ_AHEAD_BYTES.get()).await?;
             let first_index = self.next_index;
             let hole = |cause| Hole { segment, offset, first_index, last_index, cause };
             let header = match frame::decode_header(&bytes) {

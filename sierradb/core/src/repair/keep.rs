@@ -6,7 +6,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use sierradb_io::{DiskError, DiskErrorKind, File, Io, OpenOptions};
 
-use crate::base::limits::{REPAIR_COPY_BYTES, START_READ_ATTEMPTS, START_READ_PAUSE};
+use crate::base::knobs::REPAIR_COPY_BYTES;
+use crate::base::limits::{START_READ_ATTEMPTS, START_READ_PAUSE};
 use crate::directory::damaged::DAMAGED_NAME;
 use crate::segment::around::Around;
 
@@ -54,7 +55,7 @@ pub(super) async fn copy(
     let copy = io.disk().open(&place, OpenOptions::CREATE_NEW).await?;
     let mut at = from;
     while at < to {
-        let len = usize::try_from((to - at).min(REPAIR_COPY_BYTES)).unwrap_or(usize::MAX);
+        let len = usize::try_from((to - at).min(REPAIR_COPY_BYTES.get())).unwrap_or(usize::MAX);
         let bytes = read_patiently(io, file, at, len).await?;
         let read = u64::try_from(bytes.len()).unwrap_or(u64::MAX);
         if read == 0 {

@@ -12,7 +12,7 @@ use super::error::RepairError;
 use super::gaps::{Gap, LostRun};
 use crate::base::event::PLACEHOLDER_NAME;
 use crate::base::id::{uuid_to_partition_hash, uuid_v7_with_partition_hash_in};
-use crate::base::limits::{MAX_STAND_INS_BYTES, REPAIR_COPY_BYTES};
+use crate::base::knobs::{MAX_STAND_INS_BYTES, REPAIR_COPY_BYTES};
 use crate::base::note::{self, NoteStream};
 use crate::base::removal::Removal;
 use crate::segment::compacted::{CompactError, Waste, compact_file};
@@ -223,7 +223,7 @@ impl<'a> NewLog<'a> {
 
     fn stand_ins_at_once(&self, run: &LostRun) -> u64 {
         let one = stand_in(run, &content_of(run), 0, Uuid::nil(), 0).encoded_len();
-        let room = MAX_STAND_INS_BYTES.min(self.active.header().segment_size_bytes / 4);
+        let room = MAX_STAND_INS_BYTES.get().min(self.active.header().segment_size_bytes / 4);
         (room / u64::try_from(one).unwrap_or(u64::MAX)).max(1)
     }
 
@@ -256,7 +256,11 @@ impl<'a> NewLog<'a> {
 
     async fn advance(&mut self, header: &FrameHeader) -> Result<(), DiskError> {
         self.active.push(header.header_crc, header.frame_len(), header.term);
-        if wide(self.pending.len()) >= REPAIR_COPY_BYTES { self.flush().await } else { Ok(()) }
+        if wide(self.pending.len()) >= REPAIR_COPY_BYTES.get() {
+            self.flush().await
+        } else {
+            Ok(())
+        }
     }
 
     async fn flush(&mut self) -> Result<(), DiskError> {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use sierradb_io::{DiskError, File};
 
-use crate::base::limits::MIN_READ_AHEAD_BYTES;
+use crate::base::knobs::MIN_READ_AHEAD_BYTES;
 use crate::recovery::tail_scan::leading_zero_steps;
 use crate::segment::around::Unreadable;
 use crate::segment::file::{ActiveSegment, FIRST_FRAME_OFFSET, LogEnd};
@@ -100,7 +100,7 @@ impl Remains {
             if self.offset >= self.window.len() {
                 return Ok(None);
             }
-            let bytes = self.window.at_least(self.offset, MIN_READ_AHEAD_BYTES).await?;
+            let bytes = self.window.at_least(self.offset, MIN_READ_AHEAD_BYTES.get()).await?;
             let zeros = leading_zero_steps(&bytes);
             if zeros > 0 {
                 self.offset += zeros;

@@ -7,7 +7,7 @@ use sierradb_protocol::PartitionId;
 
 use super::log::{Mark, ReplicaLog, Shared};
 use super::tail::{TailFrame, TailRun};
-use crate::base::limits::MARKED_ENTRIES;
+use crate::base::knobs::MARKED_ENTRIES;
 use crate::bucket::apply::note_end;
 use crate::index::lookup::Segments;
 use crate::read::extend::extend_streams_of_replica;
@@ -99,10 +99,9 @@ impl Shared {
         let segment = runs.first().map_or(0, |run| run.segment.header.number);
         for it in runs.iter().flat_map(|run| &run.frames) {
             let (index, offset) = (it.header.index, it.offset);
-            let is_due = state
-                .marks
-                .last()
-                .is_none_or(|mark| mark.segment != segment || mark.index + MARKED_ENTRIES <= index);
+            let is_due = state.marks.last().is_none_or(|mark| {
+                mark.segment != segment || mark.index + MARKED_ENTRIES.get() <= index
+            });
             if is_due {
                 state.marks.push(Mark { index, segment, offset });
             }

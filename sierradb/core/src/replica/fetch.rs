@@ -9,7 +9,7 @@ use uuid::Uuid;
 use super::entry::ReplicaEntry;
 use super::log::{Mark, ReplicaLog};
 use crate::base::error::ReadError;
-use crate::base::limits::MARKED_ENTRIES;
+use crate::base::knobs::MARKED_ENTRIES;
 use crate::index::lookup::{DataFile, WantedPartition};
 use crate::segment::around::Unreadable;
 use crate::segment::file::{ActiveSegment, LogEnd};
@@ -165,7 +165,8 @@ impl ReplicaLog {
         let marks = &mut self.shared.lock().marks;
         let at = marks.partition_point(|known| known.index <= mark.index);
         let before = at.checked_sub(1).and_then(|at| marks.get(at));
-        if !is_sealed && before.is_none_or(|known| known.index + MARKED_ENTRIES <= mark.index) {
+        if !is_sealed && before.is_none_or(|known| known.index + MARKED_ENTRIES.get() <= mark.index)
+        {
             marks.insert(at, mark);
         }
     }

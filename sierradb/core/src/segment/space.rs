@@ -13,10 +13,10 @@ use bytes::Bytes;
 use sierradb_io::{DiskError, File, Io, OpenOptions, mutant};
 
 use super::file::SegmentFile;
-use crate::base::limits::{
-    SPACE_AHEAD_BYTES, SPACE_PAUSE, SPACE_PIECE_BYTES, SPACE_STEP_BYTES, SPACE_URGENT_BYTES,
-    ZERO_STEP_BYTES,
+use crate::base::knobs::{
+    SPACE_AHEAD_BYTES, SPACE_PIECE_BYTES, SPACE_STEP_BYTES, SPACE_URGENT_BYTES, ZERO_STEP_BYTES,
 };
+use crate::base::limits::SPACE_PAUSE;
 use crate::base::options::Preallocate;
 
 /// The end of the preallocated space in a segment file. Only [`SegmentSpace::take_back`] lowers it.
@@ -118,7 +118,7 @@ impl SegmentSpace {
     /// Returns whether a log that ends at `end_offset` needs more preallocated space.
     pub(crate) fn wants_step(&self, end_offset: u64) -> bool {
         let ready = self.ready.get();
-        ready < self.limit_bytes && ready.saturating_sub(end_offset) < SPACE_AHEAD_BYTES
+        ready < self.limit_bytes && ready.saturating_sub(end_offset) < SPACE_AHEAD_BYTES.get()
     }
 
     /// Whether the segment is so full that its successor should be created.
@@ -135,9 +135,9 @@ impl SegmentSpace {
     pub(crate) async fn step(&self, mode: Preallocate, haste: Haste<'_>) -> Result<(), DiskError> {
         let from = self.ready.get();
         let step = match (haste, mode) {
-            (Haste::WriterWaits, _) => SPACE_URGENT_BYTES,
-            (_, Preallocate::Zero) => ZERO_STEP_BYTES,
-            (_, Preallocate::Reserve) => SPACE_STEP_BYTES,
+            (Haste::WriterWaits, _) => SPACE_URGENT_BYTES.get(),
+            (_, Preallocate::Zero) => ZERO_STEP_BYTES.get(),
+            (_, Preallocate::Reserve) => SPACE_STEP_BYTES.get(),
         };
         let upto = (from / step + 1).saturating_mul(step).min(self.limit_bytes);
         if upto <= from || self.stop.is_raised() {
@@ -167,7 +167,7 @@ impl SegmentSpace {
     async fn write_zeros(&self, from: u64, upto: u64, haste: Haste<'_>) -> Result<(), DiskError> {
         let mut at = from;
         while at < upto && !self.stop.is_raised() {
-            let end = upto.min(at + SPACE_PIECE_BYTES);
+            let end = upto.min(at + SPACE_PIECE_BYTES.get());
             self.file.write_all_at(zeros(wide(end - at)), at).await?;
             if let (Haste::WriterWrites(io), true) = (haste, end < upto) {
                 io.sleep(SPACE_PAUSE).await;
@@ -330,7 +330,7 @@ mod tests {
             made.unwrap();
             let (bytes, _) = space.file().read_at(BytesMut::zeroed(wide(2 * MIB)), 0).await;
             let zeros = bytes.iter().take_while(|byte| **byte == 0).count();
-            assert_eq!((zeros, space.mark().get()), (wide(SPACE_PIECE_BYTES), 0));
+            assert_eq!((zeros, space.mark().get()), (wide(SPACE_PIECE_BYTES.get()), 0));
         });
     }
 }

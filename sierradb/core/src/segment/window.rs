@@ -7,7 +7,7 @@ use bytes::{Bytes, BytesMut};
 use sierradb_io::{DiskError, File};
 
 use super::around::{Around, PAGE_BYTES, Unreadable};
-use crate::base::limits::{MAX_READ_AHEAD_BYTES, MIN_READ_AHEAD_BYTES};
+use crate::base::knobs::{MAX_READ_AHEAD_BYTES, MIN_READ_AHEAD_BYTES};
 
 /// Reads a file forwards in large pieces and hands out slices of them.
 pub(crate) struct Window {
@@ -29,7 +29,7 @@ impl Window {
     /// Fails on a disk error.
     pub(crate) async fn open(file: Arc<dyn File>) -> Result<Self, DiskError> {
         let len = file.len().await?;
-        let next_read = MIN_READ_AHEAD_BYTES;
+        let next_read = MIN_READ_AHEAD_BYTES.get();
         Ok(Self { file, len, start: 0, bytes: Bytes::new(), next_read, seam: 0, around: None })
     }
 
@@ -92,7 +92,7 @@ impl Window {
             }
         }
         (self.start, self.bytes) = (offset, buffer.freeze());
-        self.next_read = (self.next_read * 2).min(MAX_READ_AHEAD_BYTES);
+        self.next_read = (self.next_read * 2).min(MAX_READ_AHEAD_BYTES.get());
         Ok(())
     }
 
@@ -162,7 +162,7 @@ mod tests {
 
     #[test]
     fn buffer_is_reused_unless_a_slice_of_it_is_still_held() {
-        let step = MAX_READ_AHEAD_BYTES;
+        let step = MAX_READ_AHEAD_BYTES.get();
         let bytes: Vec<u8> = (0..=250).cycle().take(8 * step).collect();
         let mut window = now(Window::open(file(bytes.clone()))).unwrap();
         let mut read = |nth: usize| {
@@ -179,7 +179,7 @@ mod tests {
 
     #[test]
     fn overlapping_reads_return_contiguous_bytes() {
-        let bytes: Vec<u8> = (0..=250).cycle().take(5 * MAX_READ_AHEAD_BYTES).collect();
+        let bytes: Vec<u8> = (0..=250).cycle().take(5 * MAX_READ_AHEAD_BYTES.get()).collect();
         let mut window = now(Window::open(file(bytes.clone()))).unwrap();
         let mut kept = Vec::new();
         for (offset, want) in [(0, 10), (3_000, 70_000), (70_001, 300_000), (70_001, 900_000)] {

@@ -1,9 +1,8 @@
 //! The size limits, timeouts and intervals of this crate.
+//!
+//! A count, size or threshold that changes neither a format nor a documented result belongs in `knobs.rs`.
 
 use std::time::Duration;
-
-/// Maximum requests in flight per connection. At the limit, the server stops reading requests from that connection.
-pub const MAX_REQUESTS_IN_FLIGHT: usize = 1_024;
 
 /// Maximum bytes of in-flight appends on the node. At the limit, no connection is read until some appends finish.
 pub const MAX_APPEND_BYTES_IN_WORK: usize = 512 << 20;
@@ -21,15 +20,7 @@ pub const OUTPUT_LEAST_BYTES: u64 = 64 << 10;
 /// The overhead charged for a command queued in `MULTI`, in addition to its arguments.
 pub const QUEUED_COMMAND_BYTES: usize = 128;
 
-/// Bytes of an incomplete request that a connection may buffer freely. To receive more, it needs one of a limited
-/// number of permits (upload slots).
-pub const OWN_REQUEST_BYTES: usize = READ_AHEAD_BYTES;
-
-/// Maximum size of a request that is classed as medium. Medium requests have a separate pool of upload slots (permits
-/// to receive a long request), so they do not wait for larger requests.
-pub const MEDIUM_REQUEST_BYTES: usize = 1 << 20;
-
-/// The number of requests between `OWN_REQUEST_BYTES` and `MEDIUM_REQUEST_BYTES` in size that the server receives
+/// The number of requests between `READ_AHEAD_BYTES` and `MEDIUM_REQUEST_BYTES` in size that the server receives
 /// concurrently. Further requests of that size wait.
 pub const MEDIUM_REQUESTS: usize = 128;
 
@@ -41,28 +32,8 @@ pub const MAX_UPLOAD_BYTES: usize = 512 << 20;
 /// for an upload slot (a permit to receive a long request).
 pub const UPLOAD_PATIENCE: Duration = Duration::from_secs(10);
 
-/// The argument count above which a request is parsed on another thread. Parsing a shorter request takes less than a
-/// millisecond.
-pub const LONG_REQUEST_WORDS: usize = 4_096;
-
-/// The event count above which an append is built and validated on another thread.
-pub const LARGE_APPEND_EVENTS: usize = 1_024;
-
-/// The size of payloads and metadata above which an append is built and validated on another thread.
-pub const LARGE_APPEND_BYTES: usize = 1 << 20;
-
-/// Maximum event bytes that a connection buffers in completed read replies that are queued behind earlier requests. At
-/// the limit, the connection starts no more requests.
-pub const MAX_HELD_REPLY_BYTES: usize = 8 << 20;
-
-/// Maximum reads per connection that wait for the disk. A further request waits for one to finish.
-pub const MAX_ACTIVE_READS: usize = 16;
-
-/// The bytes of event data that a connection reads before it yields to other tasks. This is about 0.1 ms of work.
-pub const MAX_TURN_READ_BYTES: usize = 32 << 10;
-
 /// A reply built directly from memory is cheaper than other reads, so its size is divided by this factor before it is
-/// charged against [`MAX_TURN_READ_BYTES`].
+/// charged against `MAX_TURN_READ_BYTES`.
 pub(crate) const IMMEDIATE_REPLY_SPEEDUP: usize = 4;
 
 /// Maximum number of users. The limit applies separately to the users file and to the `auth.users` setting.
@@ -95,14 +66,6 @@ pub const HASH_MAX_KIB: u32 = 256 << 10;
 
 /// Maximum number of passes (time cost) of a stored password hash.
 pub const HASH_MAX_PASSES: u32 = 16;
-
-/// The number of wrong guesses that are cached for each stored password, so that repeating a guess needs no hashing.
-/// The cache is used only until the correct password is seen.
-pub const WRONG_GUESSES_KEPT: usize = 32;
-
-/// The number of recent failed password checks that are remembered to decide which waiting login is hashed next. The
-/// oldest is evicted first.
-pub const FAILED_HASHES_KEPT: usize = 64;
 
 /// After a failed password check, logins from clients that have already closed their connection are delayed by this
 /// long.
@@ -141,10 +104,6 @@ pub const USERS_STARTUP_PAUSE: Duration = Duration::from_millis(20);
 
 /// Maximum bytes of user definitions in one internal log record (note).
 pub const USERS_NOTE_MAX_BYTES: usize = 64 << 10;
-
-/// The number of incremental changes after which a full snapshot of the cluster's shared users is written to the log.
-/// The actual threshold is this value or the number of users, whichever is larger.
-pub const USERS_CHANGES_PER_REPLACEMENT: u64 = 64;
 
 /// Maximum symbolic links to follow when resolving the path of the users file. A longer chain is rejected as a loop.
 pub const MAX_LINKS: usize = 40;
@@ -225,12 +184,6 @@ pub const BUNDLE_WRITE_BYTES: usize = 1 << 20;
 /// Maximum subscriptions per connection. More are refused.
 pub const MAX_SUBSCRIPTIONS: usize = 1_024;
 
-/// Events a subscription reads at a time.
-pub const SUBSCRIPTION_BATCH_EVENTS: usize = 256;
-
-/// Bytes of events a subscription reads at a time, but at least one event.
-pub const SUBSCRIPTION_BATCH_BYTES: usize = 1 << 20;
-
 /// A client that has not finished its TLS handshake within this time is disconnected.
 pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -259,14 +212,6 @@ pub const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// Idle seconds before the operating system sends TCP keepalive probes.
 pub const KEEP_ALIVE_SECS: u32 = 300;
 
-/// The number of batches that all subscriptions of a node may read in total before they yield to other tasks. This is a
-/// few milliseconds of work.
-pub const SUBSCRIPTION_READS_PER_ROUND: usize = 4;
-
-/// Maximum subscriptions per connection that may have a batch of events in memory at the same time. Further
-/// subscriptions wait before reading.
-pub const SUBSCRIPTION_READERS: usize = 4;
-
 /// How long a connection stays open after a pub/sub channel has failed and sent its last message. Client libraries
 /// reconnect and resubscribe immediately, so without this pause they would retry in a busy loop.
 pub const BROKEN_CHANNEL_PAUSE: Duration = Duration::from_secs(2);
@@ -274,44 +219,8 @@ pub const BROKEN_CHANNEL_PAUSE: Duration = Duration::from_secs(2);
 /// How long a closing connection keeps reading input, so that its final reply reaches the client.
 pub const LINGER_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Maximum bytes that a connection reads ahead from its socket while the next request waits for earlier requests to
-/// finish.
-pub const READ_AHEAD_BYTES: usize = 64 << 10;
-
-/// Bytes that a connection receives before it yields: about a millisecond of parsing if the arguments are short.
-pub const RECEIVE_TURN_BYTES: u64 = 256 << 10;
-
-/// The number of read, execute and write iterations after which a connection yields to other tasks.
-pub const ROUNDS_PER_WAKE: usize = 32;
-
-/// The number of times a connection yields before it writes a small batch of replies, so that replies to further
-/// appends can share the write.
-pub const GATHER_TURNS: usize = 16;
-
-/// Once a connection's pending replies reach this size, they are written immediately instead of being batched with
-/// later replies.
-pub const GATHER_REPLY_BYTES: usize = 8 << 10;
-
 /// Maximum corrupt ranges that `INFO` lists. Further ones are only counted.
 pub const INFO_DAMAGED_PLACES: usize = 16;
-
-/// The minimum number of events for which a scan runs on another thread. For a shorter scan, switching threads would
-/// take longer than the scan itself.
-pub const LONG_SCAN_EVENTS: u64 = 16;
-
-/// Maximum bytes preallocated for the reply to a scan. A longer reply grows incrementally.
-pub const SCAN_ROOM_MAX_BYTES: usize = 256 << 10;
-
-/// The size of the first read of a timestamp search, in events. It doubles with each read, up to `TIME_RUN_EVENTS`.
-pub(crate) const FIRST_TIMES_READ: u64 = 16;
-
-/// `ESEEK` and `EPSEEK` divide events into runs of this many consecutive events, and cache the highest timestamp of
-/// each run.
-pub const TIME_RUN_EVENTS: u64 = 4_096;
-
-/// Maximum entries in the timestamp cache of `ESEEK` and `EPSEEK`. Each uses 8 bytes and covers `TIME_RUN_EVENTS`
-/// events. The least recently used are evicted.
-pub const TIME_RUNS_KEPT: usize = 1 << 20;
 
 /// Maximum milliseconds that an `EREAD` blocks if its start position is beyond the end of the stream or partition.
 pub const AHEAD_WAIT_MS: u64 = 1_000;
@@ -319,12 +228,6 @@ pub const AHEAD_WAIT_MS: u64 = 1_000;
 /// The timeout for looking up optional details of a reply: the stored event behind a duplicate id error, or whether a
 /// subscription starts beyond the end of its source. On timeout, the details are omitted.
 pub const EXPLAIN_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// Bytes written to a long reply before its task yields: about 0.1 ms of work.
-pub const PAGE_TURN_BYTES: usize = 64 << 10;
-
-/// Events that `ESTREAMS` reads between checks of its limits.
-pub const LIST_BATCH_EVENTS: usize = 4_096;
 
 /// Soft limit on the event bytes that one `ESTREAMS` scans.
 pub const LIST_SCANNED_BYTES: usize = 256 << 20;
@@ -362,12 +265,6 @@ pub const IMPORT_WINDOW_EVENTS: usize = 16_384;
 /// Maximum unacknowledged bytes of `import`, so that appends do not time out on a slow link.
 pub const IMPORT_WINDOW_BYTES: usize = 4 << 20;
 
-/// The number of partitions from which `EALL ORDERED` fetches events concurrently.
-pub(crate) const ORDERED_READS_AT_ONCE: usize = 8;
-
-/// The number of events that `EALL ORDERED` encodes between checks of whether to yield to other tasks.
-pub(crate) const ORDERED_ENCODED_EVENTS: usize = 128;
-
 /// A filtered read searches for this many milliseconds, and then replies with the position that it has reached.
 pub(crate) const SEARCH_TIME_MS: u64 = 1_000;
 
@@ -378,10 +275,6 @@ pub(crate) const ORDERED_RETRY_PAUSE: Duration = Duration::from_millis(10);
 /// Maximum events that one step of an erasure, a trim or a retention rule examines. Larger operations use several
 /// steps.
 pub(crate) const REMOVAL_STEP_EVENTS: u64 = 1_024;
-
-/// Maximum event bytes that one step of an erasure, a trim or a retention rule examines. A step always examines at
-/// least one event, however large.
-pub(crate) const REMOVAL_STEP_BYTES: usize = 1 << 20;
 
 /// The time limit for one step of an erasure or trim that looks up many events. It is well below the timeout of
 /// requests between nodes.
@@ -434,9 +327,6 @@ pub(crate) const ERASURE_NOTICE_IDS: usize = 1_000;
 /// The time limit for building one page of an `EERASURE` reply. Also the timeout when `EERASE STREAM` looks for the
 /// same stream id in another partition.
 pub(crate) const ERASURE_LOOKUP_TIME: Duration = Duration::from_secs(2);
-
-/// Maximum lookups that `EERASURE` and `EERASE` have in flight for one bucket. Further ones wait.
-pub(crate) const ERASURE_LOOKUPS: usize = 32;
 
 /// Maximum events of a stream that are read to learn its partition key. If all of them are corrupt, the command fails
 /// with `READERR`.
@@ -540,21 +430,9 @@ pub(crate) const PARKED_LISTED_MAX: usize = 10_000;
 /// The reason given to `EGROUP PARK` is truncated to this length.
 pub(crate) const PARK_REASON_MAX_BYTES: usize = 1_000;
 
-/// Maximum event bytes in a batch that is delivered to a consumer group. A batch can always contain one event, however
-/// large.
-pub(crate) const GROUP_BATCH_MAX_BYTES: usize = 1 << 20;
-
-/// The target size of a log record (note) of consumer group progress. It is capped at a quarter of the transaction size
-/// limit. A record's last item may exceed the target.
-pub(crate) const PROGRESS_NOTE_BYTES: usize = 256 << 10;
-
 /// Controls how often a full snapshot of a bucket's consumer group progress is saved. A snapshot is saved once the
 /// progress items that a new leader would have to replay exceed twice the items in a snapshot, plus this constant.
 pub(crate) const PROGRESS_SPARE_ITEMS: u64 = 1_024;
-
-/// If a consumer group's position advances only by skipping events that do not match its filter, the position is saved
-/// after this many skipped events.
-pub(crate) const GROUP_SKIPS_UNSAVED: u64 = 10_000;
 
 /// How often a node refreshes the consumer group definitions and checks which buckets it leads. It also limits how long
 /// a forwarded group request blocks, so it must be shorter than the timeout of requests between nodes.

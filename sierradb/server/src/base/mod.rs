@@ -10,6 +10,7 @@ pub(crate) mod event;
 pub(crate) mod filters;
 pub(crate) mod host;
 pub(crate) mod ids;
+pub(crate) mod knobs;
 pub mod limits;
 pub(crate) mod log_filter;
 pub mod logging;

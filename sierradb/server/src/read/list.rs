@@ -11,7 +11,8 @@ use sierradb_protocol::{Cursor, PartitionId, Refusal};
 use super::cursor::{refuse_ahead, sources_at};
 use super::plan::Reader;
 use crate::base::errors;
-use crate::base::limits::{LIST_BATCH_EVENTS, LIST_SCANNED_BYTES};
+use crate::base::knobs::LIST_BATCH_EVENTS;
+use crate::base::limits::LIST_SCANNED_BYTES;
 use crate::read::page::Page;
 
 /// A visitor that encodes each matching stream into the reply as soon as it is found.
@@ -92,7 +93,7 @@ pub(crate) async fn list(
         let partition = PartitionId::new(u16::try_from(turn).unwrap_or(u16::MAX));
         loop {
             listing.next = *next;
-            let range = ReadRange::from(*next, LIST_BATCH_EVENTS);
+            let range = ReadRange::from(*next, LIST_BATCH_EVENTS.get());
             let read = reader
                 .database
                 .visit_with_trimmed(partition, &Subject::Partition, range, &mut listing)

@@ -11,7 +11,7 @@ use std::collections::{BinaryHeap, VecDeque};
 use sierradb::{EventRecord, Horizon, ReadRange, TimedEvent};
 use sierradb_protocol::PartitionId;
 
-use crate::base::limits::SUBSCRIPTION_BATCH_EVENTS;
+use crate::base::knobs::SUBSCRIPTION_BATCH_EVENTS;
 
 /// The state of one `EALL ORDERED` read, which merges the events of all partitions by append time.
 pub(super) struct Merge {
@@ -110,7 +110,8 @@ impl Merge {
         let partition = self.partition(id);
         // Double the read size each time, because a partition that has to be read again is supplying more than an
         // average share of the merged events.
-        partition.asked = count.max(2 * partition.asked).min(wanted).min(SUBSCRIPTION_BATCH_EVENTS);
+        partition.asked =
+            count.max(2 * partition.asked).min(wanted).min(SUBSCRIPTION_BATCH_EVENTS.get());
         let range = ReadRange::from(partition.next, partition.asked);
         (PartitionId::new(id), ReadRange { end: partition.end - 1, max_bytes, ..range })
     }

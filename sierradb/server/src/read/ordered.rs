@@ -20,7 +20,8 @@ use super::passed::Passed;
 use super::plan::{ReadPlan, Reader, SearchTime};
 use crate::base::blocking::time_left;
 use crate::base::errors;
-use crate::base::limits::{ORDERED_ENCODED_EVENTS, ORDERED_READS_AT_ONCE, ORDERED_RETRY_PAUSE};
+use crate::base::knobs::{ORDERED_ENCODED_EVENTS, ORDERED_READS_AT_ONCE};
+use crate::base::limits::ORDERED_RETRY_PAUSE;
 use crate::read::batch::{search_partition, wait_at_most};
 
 /// An ordered read in progress.
@@ -154,7 +155,7 @@ impl Ordered<'_> {
         let (mut bytes, mut events) = (0, Vec::new());
         loop {
             let (mut reads, mut is_done, before) = (Vec::new(), false, bytes);
-            while reads.is_empty() && !is_done && events.len() < ORDERED_ENCODED_EVENTS {
+            while reads.is_empty() && !is_done && events.len() < ORDERED_ENCODED_EVENTS.get() {
                 match if wanted == 0 { Step::End } else { merge.step(wanted) } {
                     // Only the first event of a reply may exceed `max_bytes`. Leave this event for the next page.
                     Step::Event(event) if bytes > 0 && bytes + event.data_len() > max_bytes => {
@@ -204,7 +205,7 @@ impl Ordered<'_> {
         let read = |(partition, range)| {
             Box::pin(self.read_one(partition, range)).map(move |read| (partition, range, read))
         };
-        let mut results = stream::iter(reads).map(read).buffered(ORDERED_READS_AT_ONCE);
+        let mut results = stream::iter(reads).map(read).buffered(ORDERED_READS_AT_ONCE.get());
         while let Some((partition, range, read)) = results.next().await {
             let Part { events, read_to, trimmed } = read?;
             // A read that makes no progress means that the bucket's log was replaced or repaired after the partition's

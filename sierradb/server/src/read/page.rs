@@ -9,7 +9,7 @@ use sierradb_net::{Dialect, Encoder};
 use sierradb_protocol::reply::PageHead;
 
 use crate::base::event::view;
-use crate::base::limits::PAGE_TURN_BYTES;
+use crate::base::knobs::PAGE_TURN_BYTES;
 
 /// Bytes reserved for the reply header: enough for a count and the resume positions of a few dozen partitions.
 const HEAD_ROOM: usize = 512;
@@ -53,7 +53,7 @@ impl Page {
 
     /// Yields to other tasks if at least `PAGE_TURN_BYTES` were written since the last yield.
     pub(super) async fn take_turn(&mut self) {
-        if self.bytes.len() - self.turn >= PAGE_TURN_BYTES {
+        if self.bytes.len() - self.turn >= PAGE_TURN_BYTES.get() {
             self.turn = self.bytes.len();
             tokio::task::yield_now().await;
         }

@@ -10,7 +10,7 @@ use std::ops::Range;
 use sierradb::{ReadError, ReadRange, Search};
 use sierradb_protocol::PartitionId;
 
-use crate::base::limits::{SUBSCRIPTION_BATCH_BYTES, SUBSCRIPTION_BATCH_EVENTS};
+use crate::base::knobs::{SUBSCRIPTION_BATCH_BYTES, SUBSCRIPTION_BATCH_EVENTS};
 use crate::data::store::Store;
 
 /// Counts the trimmed events that one ordered merge has skipped.
@@ -45,8 +45,9 @@ impl Passed {
         let (mut start, mut trimmed) =
             if next >= sequences.end { (next, *trimmed) } else { (sequences.start, 0) };
         while start < next {
-            let range = ReadRange::from(start, SUBSCRIPTION_BATCH_EVENTS);
-            let range = ReadRange { end: next - 1, max_bytes: SUBSCRIPTION_BATCH_BYTES, ..range };
+            let range = ReadRange::from(start, SUBSCRIPTION_BATCH_EVENTS.get());
+            let range =
+                ReadRange { end: next - 1, max_bytes: SUBSCRIPTION_BATCH_BYTES.get(), ..range };
             let found = Box::pin(store.search(partition, search, range)).await?;
             trimmed += found.trimmed;
             start = if found.has_more { found.next } else { next };

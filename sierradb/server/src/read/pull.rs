@@ -27,7 +27,8 @@ use super::plan::{ReadPlan, Reader, SearchTime, Start};
 use super::starts;
 use crate::base::blocking::time_left;
 use crate::base::errors;
-use crate::base::limits::{AHEAD_WAIT_MS, SUBSCRIPTION_BATCH_EVENTS};
+use crate::base::knobs::SUBSCRIPTION_BATCH_EVENTS;
+use crate::base::limits::AHEAD_WAIT_MS;
 
 /// Runs a read and returns its encoded reply, which is incomplete if `meter` has run short of memory.
 pub(crate) async fn run(
@@ -143,7 +144,7 @@ impl Pull<'_> {
         while events_left > 0 && bytes_left > 0 {
             let Some(source) = sources.next_behind(&end_of) else { return };
             let (end, events) =
-                (end_of(source.partition), events_left.min(SUBSCRIPTION_BATCH_EVENTS));
+                (end_of(source.partition), events_left.min(SUBSCRIPTION_BATCH_EVENTS.get()));
             let batch = match find_on(reader, source, search, events, bytes_left).await {
                 Ok(batch) => batch,
                 Err(error) => {

@@ -13,7 +13,7 @@ use sierradb_protocol::{FieldList, PartitionId, Sink, StreamId};
 
 use super::plan::Reader;
 use crate::base::event::view_in_place;
-use crate::base::limits::SCAN_ROOM_MAX_BYTES;
+use crate::base::knobs::SCAN_ROOM_MAX_BYTES;
 use crate::data::store::Store;
 use crate::read::ahead::{self, Ahead};
 use crate::read::meter::Meter;
@@ -252,7 +252,7 @@ impl EventVisitor for Writer<'_> {
             // Estimate the reply size from the first event, because a stream's events often have similar sizes.
             let each = view_in_place(event).encoded_len(self.fields);
             let room = each.saturating_mul(std::mem::take(&mut self.expected));
-            self.encoder.expect(room.saturating_add(HEAD_ROOM).min(SCAN_ROOM_MAX_BYTES));
+            self.encoder.expect(room.saturating_add(HEAD_ROOM).min(SCAN_ROOM_MAX_BYTES.get()));
         }
         view_in_place(event).write(self.fields, &mut self.encoder);
     }

@@ -11,7 +11,7 @@ use sierradb::Subject;
 use sierradb_io::{Map, map};
 use sierradb_protocol::PartitionId;
 
-use crate::base::limits::{TIME_RUN_EVENTS, TIME_RUNS_KEPT};
+use crate::base::knobs::{TIME_RUN_EVENTS, TIME_RUNS_KEPT};
 
 /// The stream or partition in which a timestamp is searched for.
 pub(crate) type Searched = (PartitionId, Subject);
@@ -50,7 +50,7 @@ impl Times {
         let before = earlier.checked_sub(1).and_then(|last| latest.get(last)).copied();
         known.latest.insert(searched.clone(), latest);
         let runs = u64::try_from(earlier).unwrap_or(u64::MAX);
-        Start { next: runs.saturating_mul(TIME_RUN_EVENTS), latest_ms: before.unwrap_or(0) }
+        Start { next: runs.saturating_mul(TIME_RUN_EVENTS.get()), latest_ms: before.unwrap_or(0) }
     }
 
     /// Caches `latest_ms` as the maximum timestamp of all events before position `next`, which must be the first
@@ -59,13 +59,14 @@ impl Times {
         let mut known = self.lock();
         let Known { latest, runs } = &mut *known;
         let kept = latest.entry(searched.clone()).or_default();
-        let is_next = u64::try_from(kept.len()).ok() == (next / TIME_RUN_EVENTS).checked_sub(1);
-        if !next.is_multiple_of(TIME_RUN_EVENTS) || !is_next {
+        let is_next =
+            u64::try_from(kept.len()).ok() == (next / TIME_RUN_EVENTS.get()).checked_sub(1);
+        if !next.is_multiple_of(TIME_RUN_EVENTS.get()) || !is_next {
             return; // another search has already cached this run
         }
         kept.push(latest_ms);
         *runs += 1;
-        while *runs > TIME_RUNS_KEPT
+        while *runs > TIME_RUNS_KEPT.get()
             && let Some((_, forgotten)) = latest.shift_remove_index(0)
         {
             *runs -= forgotten.len();
@@ -91,14 +92,14 @@ mod tests {
         let (times, it) = (Times::new(), partition(1));
         assert_eq!(times.start(&it, 5), Start::default());
         for (run, latest_ms) in (1..).zip([10, 30, 30, 50]) {
-            times.learn(&it, run * TIME_RUN_EVENTS, latest_ms);
+            times.learn(&it, run * TIME_RUN_EVENTS.get(), latest_ms);
         }
-        times.learn(&it, TIME_RUN_EVENTS, 99);
-        times.learn(&it, 6 * TIME_RUN_EVENTS, 99);
+        times.learn(&it, TIME_RUN_EVENTS.get(), 99);
+        times.learn(&it, 6 * TIME_RUN_EVENTS.get(), 99);
         for (time, run, latest_ms) in
             [(0, 0, 0), (10, 0, 0), (11, 1, 10), (30, 1, 10), (31, 3, 30), (51, 4, 50)]
         {
-            let start = Start { next: run * TIME_RUN_EVENTS, latest_ms };
+            let start = Start { next: run * TIME_RUN_EVENTS.get(), latest_ms };
             assert_eq!(times.start(&it, time), start, "{time}");
         }
         assert_eq!(times.start(&partition(2), 11), Start::default(), "another one");
@@ -107,15 +108,15 @@ mod tests {
     #[test]
     fn least_recently_used_entry_is_evicted_first() {
         let times = Times::new();
-        let half = u64::try_from(TIME_RUNS_KEPT / 2).unwrap();
+        let half = u64::try_from(TIME_RUNS_KEPT.get() / 2).unwrap();
         for run in 1..=half {
-            times.learn(&partition(1), run * TIME_RUN_EVENTS, 1);
-            times.learn(&partition(2), run * TIME_RUN_EVENTS, 1);
+            times.learn(&partition(1), run * TIME_RUN_EVENTS.get(), 1);
+            times.learn(&partition(2), run * TIME_RUN_EVENTS.get(), 1);
         }
-        assert_eq!(times.start(&partition(1), 2).next, half * TIME_RUN_EVENTS);
-        times.learn(&partition(3), TIME_RUN_EVENTS, 1);
-        let kept = [1, 2, 3].map(|id| times.start(&partition(id), 2).next / TIME_RUN_EVENTS);
+        assert_eq!(times.start(&partition(1), 2).next, half * TIME_RUN_EVENTS.get());
+        times.learn(&partition(3), TIME_RUN_EVENTS.get(), 1);
+        let kept = [1, 2, 3].map(|id| times.start(&partition(id), 2).next / TIME_RUN_EVENTS.get());
         assert_eq!(kept, [half, 0, 1]);
-        assert!(times.lock().runs <= TIME_RUNS_KEPT);
+        assert!(times.lock().runs <= TIME_RUNS_KEPT.get());
     }
 }

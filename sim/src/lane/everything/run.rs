@@ -150,7 +150,8 @@ pub fn run(spec: &RunSpec, options: &Options) -> Outcome {
         acts: 0,
         tap,
     };
-    let result = catch_unwind(AssertUnwindSafe(|| course.go(&desks)));
+    let go = || spec.machine.limits.during(spec.seed, || course.go(&desks));
+    let result = catch_unwind(AssertUnwindSafe(go));
     let now_us = course.now_ms * 1_000;
     let has_panicked = result.is_err();
     let panics: Vec<String> = hosts.iter().flat_map(SimHost::panics).collect();

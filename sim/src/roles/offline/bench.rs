@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use sierradb_io::sim::{
-    CrashKind, CrashPoint, Fault, Metadata, OpFault, SimConfig, SimHost, Target, run_with,
+    CrashKind, CrashPoint, Fault, Knobs, Metadata, OpFault, SimConfig, SimHost, Target, run_with,
 };
 use sierradb_io::{DiskOp, Io, Prng};
 
@@ -73,7 +73,9 @@ pub(super) fn run<T: Send>(
         });
         Finished { result, counts: bench.counts, trace_hash: bench.host.trace_hash() }
     };
-    let joined = std::thread::scope(|scope| scope.spawn(|| run_with(seed, config, body)).join());
+    let knobs = Knobs::current();
+    let run = || knobs.during(|| run_with(seed, config, body));
+    let joined = std::thread::scope(|scope| scope.spawn(run).join());
     joined.unwrap_or_else(|payload| Finished {
         result: Err(violation("panic", crate::campaign::panic_text(payload.as_ref()))),
         counts: BTreeMap::new(),

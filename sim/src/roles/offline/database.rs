@@ -165,6 +165,8 @@ pub(super) async fn read_back(
         let appended = succeeds("read-back/append", database.append_events(transaction).await)?;
         same("read-back/next-sequence", appended.first_partition_sequence, next_sequence)?;
     }
+    // The store measures its write rate before it seals a large segment, which removes any garbage after the frames.
+    bench.io.sleep(2 * sierradb::limits::SEAL_WATCH_INTERVAL).await;
     database.close().await;
     Ok(database.identity())
 }

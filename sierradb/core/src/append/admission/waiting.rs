@@ -10,7 +10,8 @@ use super::{Admission, Answers, Applied, Held, Job, Wakes};
 use crate::append::planner::{ColdNeed, Facts, Planner, Verdict, View};
 use crate::append::waiters::{PendingAppend, Waiter};
 use crate::base::error::AppendError;
-use crate::base::limits::{LOOKS_AT_ONCE, MAX_WAITING_APPENDS};
+use crate::base::knobs::LOOKS_AT_ONCE;
+use crate::base::limits::MAX_WAITING_APPENDS;
 
 /// A disk read that a waiting append needs. The start time and the partition identify the append.
 pub(crate) type WaitingNeed = (Mono, PartitionId, ColdNeed);
@@ -141,7 +142,8 @@ impl Admission {
                 kept.push_back(waiting);
                 break;
             }
-            looks += usize::from(waiting.look_again(&self.planner, view, looks < LOOKS_AT_ONCE));
+            looks +=
+                usize::from(waiting.look_again(&self.planner, view, looks < LOOKS_AT_ONCE.get()));
             let partition = waiting.job.partition;
             if !blocked.contains(&partition) && !waiting.awaits_read() {
                 match self.judge(waiting, view, now_ns, answers) {

@@ -6,9 +6,8 @@ use uuid::Uuid;
 
 use super::super::planned::{Planned, PlannedEvent};
 use super::*;
-use crate::base::limits::{
-    JOINED_FRAME_BYTES, MAX_BATCH_BYTES, MAX_BATCH_FRAMES, SPARE_MEMORY_BYTES,
-};
+use crate::base::knobs::{JOINED_FRAME_BYTES, SPARE_MEMORY_BYTES};
+use crate::base::limits::{MAX_BATCH_BYTES, MAX_BATCH_FRAMES};
 use crate::base::transaction::{EventDraft, IdOrigin};
 use crate::index::lookup::StreamPlace;
 use crate::index::memory::streams::StreamRef;
@@ -83,9 +82,12 @@ fn a_batch_reuses_an_earlier_buffer_of_similar_size() {
         (usize::try_from(bytes).unwrap(), memory.try_into_mut().unwrap().capacity())
     };
     let (bytes, _) = batch_of_100(None);
-    for (capacity, is_used) in
-        [(bytes, false), (bytes / 2 * 3, true), (bytes * 3, false), (SPARE_MEMORY_BYTES + 1, false)]
-    {
+    for (capacity, is_used) in [
+        (bytes, false),
+        (bytes / 2 * 3, true),
+        (bytes * 3, false),
+        (SPARE_MEMORY_BYTES.get() + 1, false),
+    ] {
         let (_, used) = batch_of_100(Some(Vec::with_capacity(capacity)));
         assert_eq!(used == capacity, is_used, "{capacity} for {bytes} bytes");
     }
@@ -93,7 +95,7 @@ fn a_batch_reuses_an_earlier_buffer_of_similar_size() {
 
 #[test]
 fn retained_buffers_match_the_written_bytes_at_their_offsets() {
-    let long = JOINED_FRAME_BYTES + 1;
+    let long = JOINED_FRAME_BYTES.get() + 1;
     for lens in [&[10, long, 20, 30][..], &[long, 10], &[10, long], &[long, long], &[10, 20]] {
         for has_header in [true, false] {
             let batch = made(lens, has_header);
@@ -131,7 +133,7 @@ fn a_batch_contains_the_frames_that_fit_the_segment_and_reports_its_exact_size()
     let first = before.end().next_index;
     // A large frame has its own buffer. Split the batch after a large frame, before a large frame, and between small
     // frames.
-    let long = JOINED_FRAME_BYTES;
+    let long = JOINED_FRAME_BYTES.get();
     for lens in [[300; 60], [1_000; 60], [long; 60]] {
         for at_long in [0, 7, 30] {
             for has_header in [true, false] {

@@ -29,7 +29,7 @@ fn frames_of_one_file_spread_over_all_shards_and_invalidation_removes_them_all()
     for nth in 0..4_096 {
         load_now(&cache, key(0, (1 << 63) | (nth * 448)), 1);
     }
-    assert_eq!((cache.shards.len() as u64, cache.stats().entries), (MAX_CACHE_SHARDS, 1_024));
+    assert_eq!((cache.shards.len() as u64, cache.stats().entries), (MAX_CACHE_SHARDS.get(), 1_024));
     cache.invalidate(FileId(0));
     assert_eq!((cache.stats().entries, cache.stats().bytes), (0, 0));
 }

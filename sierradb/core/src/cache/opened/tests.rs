@@ -154,7 +154,7 @@ fn a_long_read_yields_to_other_tasks() {
     let bytes: usize = found.iter().map(EventRecord::data_len).sum();
     assert_eq!(found.len(), usize::try_from(EVENTS).unwrap());
     assert!(
-        turns > bytes / crate::base::limits::SCAN_TURN_BYTES / 2,
+        turns > bytes / crate::base::knobs::SCAN_TURN_BYTES.get() / 2,
         "{turns} turns for {bytes} bytes"
     );
 }
@@ -166,7 +166,7 @@ fn the_least_recently_used_frame_is_evicted() {
     let frame = decode(Bytes::from(bytes).slice(start..), FIRST_FRAME_OFFSET).unwrap();
     let opened = Arc::new(OpenedFrame::new(frame, SEED).unwrap());
     let (frames, fitting) =
-        (OpenedFrames::beside_cache(u64::MAX), OPENED_FRAMES_BYTES / opened.memory_bytes());
+        (OpenedFrames::beside_cache(u64::MAX), OPENED_FRAMES_BYTES.get() / opened.memory_bytes());
     let cache = BlockCache::new(CacheOptions::default());
     let (file, other) = (cache.next_file_id(), cache.next_file_id());
     let is_open = |file, nth| frames.get((file, nth), &opened.frame.header).is_some();

@@ -14,7 +14,7 @@ use uuid::Uuid;
 use super::sources::{Index, Sealed, Source};
 use super::{SealedSegment, SegmentSet};
 use crate::base::error::ReadError;
-use crate::base::limits::{INLINE_FILTERS, SEARCH_TURN_SOURCES};
+use crate::base::knobs::{INLINE_FILTERS, SEARCH_TURN_SOURCES};
 use crate::index::file::entries::{StreamEntry, event_keys, segment_in_run, stream_entry};
 use crate::index::file::footer::Format;
 use crate::index::file::page::Keys;
@@ -99,7 +99,7 @@ impl<'a> Search<'a> {
     /// Starts to read the pages that the next `count` calls of [`Self::next_parts`] need, so that the disk fetches them in
     /// parallel.
     pub(crate) fn prefetch_parts(&self, hash: u64, count: usize) {
-        let sources = self.sources.clone().rev().take(INLINE_FILTERS);
+        let sources = self.sources.clone().rev().take(INLINE_FILTERS.get());
         for source in sources.filter(|source| !source.lacks_stream(hash)).take(count) {
             source.index.sorted(Keys::Streams).prefetch(hash);
         }
@@ -164,7 +164,7 @@ impl<'a> Search<'a> {
     /// of cached pages, none of which would yield.
     async fn take_turn(&mut self) {
         self.asked += 1;
-        if self.asked.is_multiple_of(SEARCH_TURN_SOURCES) {
+        if self.asked.is_multiple_of(SEARCH_TURN_SOURCES.get()) {
             yield_now().await;
         }
     }

@@ -11,7 +11,7 @@ use super::identify::Wanted;
 use super::sources::Sealed;
 use crate::base::error::ReadError;
 use crate::base::hash::{check_word, stream_hash};
-use crate::base::limits::{INLINE_FILTERS, PREFETCHED_INDEX_PAGES};
+use crate::base::knobs::{INLINE_FILTERS, PREFETCHED_INDEX_PAGES};
 use crate::index::file::entries::stream_entry;
 use crate::index::file::footer::Format;
 use crate::index::file::page::{Keys, PAGE_LEN, Section, entries};
@@ -57,7 +57,7 @@ impl SegmentSet {
             return Ok(next_version);
         }
         if needs_all {
-            Search::new(self, sealed).prefetch_parts(wanted.hash, PREFETCHED_INDEX_PAGES);
+            Search::new(self, sealed).prefetch_parts(wanted.hash, PREFETCHED_INDEX_PAGES.get());
         }
         let any_key = check_word(wanted.second_hash, None);
         let Some(head) = self.sealed_head(sealed, wanted).await? else { return Ok(0) };
@@ -88,7 +88,7 @@ impl SegmentSet {
     ) -> Option<Option<StreamHead>> {
         self.cached_head(wanted).or_else(|| {
             let sources = sealed.sources();
-            let is_new = sources.len() <= INLINE_FILTERS
+            let is_new = sources.len() <= INLINE_FILTERS.get()
                 && sources.iter().rev().all(|source| source.lacks_stream(wanted.hash));
             is_new.then_some(None)
         })
@@ -99,7 +99,7 @@ impl SegmentSet {
     /// background read, which delays later appends to its partition.
     pub(crate) fn prefetch_head(&self, partition: u16, stream_id: &StreamId, key: Uuid) {
         let segments = self.read();
-        if !(1..=INLINE_FILTERS).contains(&segments.sealed.sources().len()) {
+        if !(1..=INLINE_FILTERS.get()).contains(&segments.sealed.sources().len()) {
             return;
         }
         let hash = stream_hash(self.hash_seed(), partition, stream_id.as_bytes());

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 
-use crate::base::limits::{RECENT_FRAMES_BYTES, UNREAD_FRAMES_BYTES};
+use crate::base::knobs::{RECENT_FRAMES_BYTES, UNREAD_FRAMES_BYTES};
 
 /// A size-limited queue of the most recently committed frames, oldest first.
 #[derive(Debug, Default)]
@@ -36,12 +36,16 @@ impl RecentFrames {
     pub(crate) fn push(&mut self, segment: u64, offset: u64, bytes: Bytes) -> Option<Bytes> {
         self.bytes += bytes.len();
         self.followed_bytes = if std::mem::take(self.is_wanted.get_mut()) {
-            RECENT_FRAMES_BYTES
+            RECENT_FRAMES_BYTES.get()
         } else {
             self.followed_bytes.saturating_sub(bytes.len())
         };
         self.stretches.push_back(Stretch { segment, offset, bytes });
-        let most = if self.followed_bytes > 0 { RECENT_FRAMES_BYTES } else { UNREAD_FRAMES_BYTES };
+        let most = if self.followed_bytes > 0 {
+            RECENT_FRAMES_BYTES.get()
+        } else {
+            UNREAD_FRAMES_BYTES.get()
+        };
         let mut left = None;
         while self.bytes > most
             && let Some(oldest) = self.stretches.pop_front()
@@ -98,7 +102,7 @@ mod tests {
     fn the_oldest_buffers_are_evicted_first() {
         let mut recent = RecentFrames::default();
         assert_eq!(recent.get(1, 0), None); // a read enables the larger size limit
-        let third = RECENT_FRAMES_BYTES / 3;
+        let third = RECENT_FRAMES_BYTES.get() / 3;
         let begins = push_many(&mut recent, 0, third, 3);
         assert_eq!(recent.get(1, begins[0]).map(|bytes| bytes.len()), Some(third));
         let left = recent.push(1, 3 * third as u64, vec![2; third].into());
@@ -110,8 +114,10 @@ mod tests {
     #[test]
     fn few_frames_are_kept_while_there_are_no_readers() {
         let mut recent = RecentFrames::default();
-        let (len, fitting) =
-            (UNREAD_FRAMES_BYTES / 4, RECENT_FRAMES_BYTES / UNREAD_FRAMES_BYTES * 4);
+        let (len, fitting) = (
+            UNREAD_FRAMES_BYTES.get() / 4,
+            RECENT_FRAMES_BYTES.get() / UNREAD_FRAMES_BYTES.get() * 4,
+        );
         let kept = |recent: &RecentFrames| recent.stretches.len();
         let end = push_many(&mut recent, 0, len, 9).len() as u64 * len as u64;
         assert_eq!(kept(&recent), 4);

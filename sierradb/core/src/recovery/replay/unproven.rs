@@ -17,7 +17,7 @@ use sierradb_io::{DiskError, File, mutant, site};
 
 use super::{Mode, Replay};
 use crate::base::error::OpenError;
-use crate::base::limits::UNPROVEN_IN_MEMORY_BYTES;
+use crate::base::knobs::UNPROVEN_IN_MEMORY_BYTES;
 use crate::recovery::found_segments::FoundSegment;
 use crate::segment::file::{ActiveSegment, FIRST_FRAME_OFFSET};
 
@@ -58,7 +58,7 @@ impl Unproven {
     ) -> Result<(), DiskError> {
         self.add(index, frame);
         self.prove(durable_index);
-        if self.len > UNPROVEN_IN_MEMORY_BYTES { self.write().await } else { Ok(()) }
+        if self.len > UNPROVEN_IN_MEMORY_BYTES.get() { self.write().await } else { Ok(()) }
     }
 
     fn add(&mut self, index: u64, piece: Bytes) {

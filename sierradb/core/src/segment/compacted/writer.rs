@@ -10,10 +10,8 @@ use zstd::bulk::Compressor;
 
 use super::CompactedFile;
 use super::format::{Block, Head, ZSTD_LEVEL, encode_block, len_of};
-use crate::base::limits::{
-    COMPACTED_BLOCK_BYTES, COMPACTION_STEP_BYTES, MERGE_SYNC_BYTES, START_READ_ATTEMPTS,
-    START_READ_PAUSE,
-};
+use crate::base::knobs::{COMPACTION_STEP_BYTES, MERGE_SYNC_BYTES};
+use crate::base::limits::{COMPACTED_BLOCK_BYTES, START_READ_ATTEMPTS, START_READ_PAUSE};
 use crate::segment::around::UNREADABLE;
 use crate::segment::event_codec::{EventError, EventFlags};
 use crate::segment::file::{ActiveSegment, FIRST_FRAME_OFFSET, SegmentFile, SegmentHeader};
@@ -84,7 +82,11 @@ impl<'a> Replacement<'a> {
             stored.len() as u64,
         ));
         self.buffer.extend_from_slice(stored);
-        if self.buffer.len() as u64 >= COMPACTION_STEP_BYTES { self.flush().await } else { Ok(()) }
+        if self.buffer.len() as u64 >= COMPACTION_STEP_BYTES.get() {
+            self.flush().await
+        } else {
+            Ok(())
+        }
     }
 
     async fn flush(&mut self) -> Result<(), DiskError> {
@@ -92,7 +94,7 @@ impl<'a> Replacement<'a> {
         self.written += bytes.len() as u64;
         self.file.write_all_at(vec![bytes.into()], offset).await?;
         // Sync periodically, because one large sync at the end would delay the log syncs that appends wait for.
-        if self.written - self.synced >= MERGE_SYNC_BYTES {
+        if self.written - self.synced >= MERGE_SYNC_BYTES.get() {
             self.synced = self.written;
             self.file.sync_data().await?;
         }
@@ -201,7 +203,7 @@ impl<'a> Compactor<'a> {
         flags_of: impl Fn(u16, u64) -> EventFlags,
     ) -> Result<bool, CompactError> {
         let Some(check) = &mut self.check else { return self.copy(flags_of).await.map(|()| false) };
-        let until = check.segment().end().end_offset + COMPACTION_STEP_BYTES;
+        let until = check.segment().end().end_offset + COMPACTION_STEP_BYTES.get();
         while !self.is_verified && check.segment().end().end_offset < until {
             match check.next().await {
                 Ok(Some(_)) => {}
@@ -223,7 +225,7 @@ impl<'a> Compactor<'a> {
         &mut self,
         flags_of: impl Fn(u16, u64) -> EventFlags,
     ) -> Result<(), CompactError> {
-        let until = self.source.segment().end().end_offset + COMPACTION_STEP_BYTES;
+        let until = self.source.segment().end().end_offset + COMPACTION_STEP_BYTES.get();
         while let Some(mut frame) = self.source.next().await? {
             // A large frame gets a block of its own, so that reads of its neighbours do not decompress it.
             if self.block.len() as u64 + frame.header.frame_len() > self.block_bytes {

@@ -4,7 +4,7 @@ use proptest::prelude::*;
 use super::super::file::FIRST_FRAME_OFFSET;
 use super::super::testing::{TestSegment, file, now};
 use super::*;
-use crate::base::limits::MAX_READ_AHEAD_BYTES;
+use crate::base::knobs::MAX_READ_AHEAD_BYTES;
 use crate::cache::testing::MemFile;
 
 fn reader(bytes: Vec<u8>, segment: ActiveSegment) -> FrameReader {
@@ -88,7 +88,7 @@ fn frame_reader_can_start_in_the_middle_of_a_segment() {
 fn frames_larger_than_the_read_buffer_round_trip() {
     let mut log = TestSegment::first(64 << 20);
     let start = log.segment;
-    let len = MAX_READ_AHEAD_BYTES * 2;
+    let len = MAX_READ_AHEAD_BYTES.get() * 2;
     let written = vec![log.push(b"small", 0), log.push(&vec![7; len], 0), log.push(b"more", 0)];
     assert_eq!(read_all(&mut reader(log.bytes.clone(), start)), (written.clone(), None));
     assert_eq!(read_loaded(&mut reader(log.bytes.clone(), start)), (written.clone(), None));

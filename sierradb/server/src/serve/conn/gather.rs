@@ -7,7 +7,7 @@
 
 use std::task::Context;
 
-use crate::base::limits::{GATHER_REPLY_BYTES, GATHER_TURNS};
+use crate::base::knobs::{GATHER_REPLY_BYTES, GATHER_TURNS};
 
 /// Counts how often a connection's task has yielded to the scheduler instead of writing its pending replies.
 #[derive(Debug, Default)]
@@ -24,8 +24,8 @@ impl Gather {
         unsent_bytes: usize,
         append_bytes: usize,
     ) -> bool {
-        let is_few = (1..GATHER_REPLY_BYTES).contains(&unsent_bytes);
-        if is_few && append_bytes > 0 && self.turns < GATHER_TURNS {
+        let is_few = (1..GATHER_REPLY_BYTES.get()).contains(&unsent_bytes);
+        if is_few && append_bytes > 0 && self.turns < GATHER_TURNS.get() {
             self.turns += 1;
             context.waker().wake_by_ref();
             return true;
@@ -65,7 +65,7 @@ mod tests {
     fn small_replies_are_delayed_for_a_bounded_number_of_polls_while_appends_are_in_flight() {
         let mut gather = Gather::default();
         for _ in 0..3 {
-            for _ in 0..GATHER_TURNS {
+            for _ in 0..GATHER_TURNS.get() {
                 assert!(waits(&mut gather, 200, 1));
             }
             assert!(!waits(&mut gather, 200, 1), "then they are written");
@@ -77,15 +77,15 @@ mod tests {
         let mut gather = Gather::default();
         assert!(!waits(&mut gather, 200, 0), "all appends are answered");
         assert!(!waits(&mut gather, 0, 1), "no reply");
-        assert!(!waits(&mut gather, GATHER_REPLY_BYTES, 1), "enough for a write");
-        assert!(waits(&mut gather, GATHER_REPLY_BYTES - 1, 1));
+        assert!(!waits(&mut gather, GATHER_REPLY_BYTES.get(), 1), "enough for a write");
+        assert!(waits(&mut gather, GATHER_REPLY_BYTES.get() - 1, 1));
     }
 
     #[test]
     fn writing_replies_resets_the_batching_delay_counter() {
         let mut gather = Gather::default();
         assert!(waits(&mut gather, 200, 1) && !waits(&mut gather, 200, 0));
-        for _ in 0..GATHER_TURNS {
+        for _ in 0..GATHER_TURNS.get() {
             assert!(waits(&mut gather, 200, 1));
         }
     }

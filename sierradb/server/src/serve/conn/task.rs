@@ -18,9 +18,8 @@ use sierradb_net::{Access, Connection, Reading, Turn};
 use tokio::sync::futures::OwnedNotified;
 
 use crate::base::clients::Client;
-use crate::base::limits::{
-    DRAIN_TIMEOUT, LINGER_TIMEOUT, READ_AHEAD_BYTES, RECEIVE_TURN_BYTES, ROUNDS_PER_WAKE,
-};
+use crate::base::knobs::{READ_AHEAD_BYTES, RECEIVE_TURN_BYTES, ROUNDS_PER_WAKE};
+use crate::base::limits::{DRAIN_TIMEOUT, LINGER_TIMEOUT};
 use crate::serve::conn::gather::Gather;
 use crate::serve::conn::quiet::Quiet;
 use crate::serve::memory::uploads::Upload;
@@ -105,7 +104,7 @@ impl ConnectionTask {
         }
         self.session.begin_turn();
         let received = self.received;
-        for _ in 0..ROUNDS_PER_WAKE {
+        for _ in 0..ROUNDS_PER_WAKE.get() {
             while self.work(context) && !self.session.is_turn_over() {}
             self.end_subscriptions();
             self.settle(self.session.append_bytes());
@@ -144,7 +143,7 @@ impl ConnectionTask {
             if let Poll::Ready(ended) = self.poll_end(context) {
                 return Poll::Ready(ended);
             }
-            if self.session.is_turn_over() || self.received - received >= RECEIVE_TURN_BYTES {
+            if self.session.is_turn_over() || self.received - received >= RECEIVE_TURN_BYTES.get() {
                 break;
             }
         }
@@ -197,7 +196,7 @@ impl ConnectionTask {
     /// Returns whether to keep reading although no request can start now. A request may be queued behind a command that
     /// blocks forever, and only reading the socket detects a disconnect.
     fn reads_ahead(&mut self) -> bool {
-        !self.session.is_closing() && self.connection.decoder().buffered() < READ_AHEAD_BYTES
+        !self.session.is_closing() && self.connection.decoder().buffered() < READ_AHEAD_BYTES.get()
     }
 
     /// Returns whether there is memory for the incoming request. If not, `context` is woken once there is.

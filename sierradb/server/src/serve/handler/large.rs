@@ -10,7 +10,7 @@ use sierradb_protocol::{PartitionId, Refusal};
 use uuid::Uuid;
 
 use crate::base::compute::apart;
-use crate::base::limits::{LARGE_APPEND_BYTES, LARGE_APPEND_EVENTS};
+use crate::base::knobs::{LARGE_APPEND_BYTES, LARGE_APPEND_EVENTS};
 use crate::serve::handler::append::{AppendKey, Drafting};
 use crate::serve::handler::{Caller, Given};
 use crate::serve::session::{Answer, Reply, Work, reply_to_append};
@@ -19,9 +19,9 @@ use crate::serve::shared::Shared;
 /// Whether `events` exceed the count or the size above which an append is prepared on another thread.
 pub(crate) fn is_large(events: &[AppendEvent]) -> bool {
     let bytes = |of: &Bytes| of.len();
-    events.len() > LARGE_APPEND_EVENTS
+    events.len() > LARGE_APPEND_EVENTS.get()
         || events.iter().map(|it| bytes(&it.payload) + bytes(&it.metadata)).sum::<usize>()
-            > LARGE_APPEND_BYTES
+            > LARGE_APPEND_BYTES.get()
 }
 
 /// Queues a large append on its partition. If `answer` is `None`, the reply has the format of `EMAPPEND`.

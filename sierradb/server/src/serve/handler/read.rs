@@ -13,7 +13,7 @@ use sierradb_protocol::{Command, EventField, FieldList, PartitionId, Range, Refu
 use crate::base::clients::Client;
 use crate::base::compute::beside;
 use crate::base::errors;
-use crate::base::limits::LONG_SCAN_EVENTS;
+use crate::base::knobs::LONG_SCAN_EVENTS;
 use crate::read::meter::Meter;
 use crate::read::scan::{Scan, Source, from_cache};
 use crate::serve::handler::Caller;
@@ -177,7 +177,7 @@ fn scan(
     let is_shared = caller.shared.last_scan.is_shared_by(caller.client.id);
     // Box the large scan future, so that it does not enlarge the futures that enclose it.
     let reply = Box::pin(measured(caller.shared.output.clone(), scan));
-    if count < LONG_SCAN_EVENTS || !is_shared {
+    if count < LONG_SCAN_EVENTS.get() || !is_shared {
         return Work::Read { future: reply, partition };
     }
     let io = caller.shared.io.clone();

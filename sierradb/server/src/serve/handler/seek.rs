@@ -17,7 +17,7 @@ use sierradb_protocol::{PartitionId, Refusal, Value};
 
 use crate::base::compute::beside;
 use crate::base::errors;
-use crate::base::limits::{FIRST_TIMES_READ, TIME_RUN_EVENTS};
+use crate::base::knobs::{FIRST_TIMES_READ, TIME_RUN_EVENTS};
 use crate::data::store::Store;
 use crate::read::times::{Searched, Start};
 use crate::serve::handler::Caller;
@@ -69,7 +69,7 @@ async fn find(
         Look { by_version, reader, time_ms, next, latest_ms, with_trimmed: true, found: None };
     // Start with a small batch, because the matching event is often close to the start position and each event may cost
     // a disk read.
-    let mut count = FIRST_TIMES_READ;
+    let mut count = FIRST_TIMES_READ.get();
     loop {
         let begin = look.next;
         let work = look_on(shared.database.clone(), searched.clone(), look, count);
@@ -84,7 +84,8 @@ async fn find(
             Some(place) => return Ok(Some(place)),
             None => {}
         }
-        if look.with_trimmed && look.next.is_multiple_of(TIME_RUN_EVENTS) && look.next > begin {
+        if look.with_trimmed && look.next.is_multiple_of(TIME_RUN_EVENTS.get()) && look.next > begin
+        {
             shared.times.learn(&searched, look.next, look.latest_ms);
         }
         if !visited.has_more {
@@ -100,7 +101,7 @@ async fn look_on(
     mut look: Look,
     count: u64,
 ) -> Result<(Visited, Look), ReadError> {
-    let rest = count.min(TIME_RUN_EVENTS - look.next % TIME_RUN_EVENTS);
+    let rest = count.min(TIME_RUN_EVENTS.get() - look.next % TIME_RUN_EVENTS.get());
     let range = ReadRange::from(look.next, usize::try_from(rest).unwrap_or(usize::MAX));
     let visited = if look.with_trimmed {
         database.visit_with_trimmed(partition, &subject, range, &mut look).await

@@ -13,7 +13,7 @@ use super::append::{AppendKey, Drafting};
 use super::large::{self, Begun};
 use super::{Caller, Given};
 use crate::base::errors;
-use crate::base::limits::{LARGE_APPEND_BYTES, LARGE_APPEND_EVENTS};
+use crate::base::knobs::{LARGE_APPEND_BYTES, LARGE_APPEND_EVENTS};
 use crate::serve::session::{Answer, Work};
 use crate::serve::shared::Shared;
 use crate::services::users::User;
@@ -51,7 +51,9 @@ pub(super) fn run(
     }
     let size_bytes = size_bytes(&command);
     let write = Write { key, drafting, command };
-    if write.command.events.len() > LARGE_APPEND_EVENTS || size_bytes > LARGE_APPEND_BYTES {
+    if write.command.events.len() > LARGE_APPEND_EVENTS.get()
+        || size_bytes > LARGE_APPEND_BYTES.get()
+    {
         let events = write.command.events.iter().map(|it| &it.event);
         let next_id = large::draw_ids(caller, drafting, events);
         let (shared, user) = (Arc::clone(caller.shared), caller.state.user.clone());

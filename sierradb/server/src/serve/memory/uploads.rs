@@ -1,6 +1,6 @@
 //! Limits the memory of partially received requests across all connections.
 //!
-//! A connection may buffer [`OWN_REQUEST_BYTES`] of an incomplete request. A longer request needs a slot: one of many for
+//! A connection may buffer [`READ_AHEAD_BYTES`] of an incomplete request. A longer request needs a slot: one of many for
 //! requests up to [`MEDIUM_REQUEST_BYTES`], or one of a few for requests of any length. The connection is not read until it
 //! has one.
 //!
@@ -15,9 +15,8 @@ use std::task::{Context, Poll};
 use sierradb_io::{Fut, Io, site};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use crate::base::limits::{
-    MAX_UPLOAD_BYTES, MEDIUM_REQUEST_BYTES, MEDIUM_REQUESTS, OWN_REQUEST_BYTES,
-};
+use crate::base::knobs::{MEDIUM_REQUEST_BYTES, READ_AHEAD_BYTES};
+use crate::base::limits::{MAX_UPLOAD_BYTES, MEDIUM_REQUESTS};
 
 /// The node's upload slots: permits that limit how many medium and large requests are received concurrently.
 #[derive(Debug)]
@@ -38,9 +37,9 @@ enum Size {
 
 impl Size {
     fn of(bytes: usize) -> Self {
-        if bytes <= OWN_REQUEST_BYTES {
+        if bytes <= READ_AHEAD_BYTES.get() {
             Self::Small
-        } else if bytes <= MEDIUM_REQUEST_BYTES {
+        } else if bytes <= MEDIUM_REQUEST_BYTES.get() {
             Self::Medium
         } else {
             Self::Large
@@ -166,11 +165,14 @@ mod tests {
         let io = Io::os();
         let node = Asking(Uploads::new(&io, MAX_UPLOAD_BYTES / 2), io);
         let mut uploads: [Upload; 3] = Default::default();
-        let long = MEDIUM_REQUEST_BYTES + 1;
+        let long = MEDIUM_REQUEST_BYTES.get() + 1;
         assert!(node.ready(&mut uploads[0], long) && node.ready(&mut uploads[1], long));
         assert!(!node.ready(&mut uploads[2], long) && node.0.is_short());
-        assert!(node.ready(&mut Upload::default(), OWN_REQUEST_BYTES));
-        assert!(node.ready(&mut Upload::default(), MEDIUM_REQUEST_BYTES), "places of their own");
+        assert!(node.ready(&mut Upload::default(), READ_AHEAD_BYTES.get()));
+        assert!(
+            node.ready(&mut Upload::default(), MEDIUM_REQUEST_BYTES.get()),
+            "places of their own"
+        );
         assert!(node.ready(&mut uploads[0], 7), "its request is complete");
         assert!(node.ready(&mut uploads[2], long) && !node.0.is_short());
         assert_eq!(uploads.map(|it| it.has_place()), [false, true, true]);
@@ -181,9 +183,9 @@ mod tests {
         let io = Io::os();
         let node = Asking(Uploads::new(&io, MAX_UPLOAD_BYTES), io);
         let (mut one, mut two, mut three) = Default::default();
-        let long = MEDIUM_REQUEST_BYTES + 1;
+        let long = MEDIUM_REQUEST_BYTES.get() + 1;
         assert!(node.ready(&mut one, long) && node.ready(&mut two, long));
-        assert!(node.ready(&mut three, MEDIUM_REQUEST_BYTES));
+        assert!(node.ready(&mut three, MEDIUM_REQUEST_BYTES.get()));
         assert!(!node.ready(&mut three, long) && three.has_place());
         drop(three);
         assert!(!node.0.is_short());

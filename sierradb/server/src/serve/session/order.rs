@@ -30,10 +30,10 @@ use sierradb_protocol::command::Spec;
 use sierradb_protocol::{PartitionId, StreamId};
 
 use crate::base::errors;
-use crate::base::limits::{
-    IMMEDIATE_REPLY_SPEEDUP, MAX_ACTIVE_READS, MAX_HELD_REPLY_BYTES, MAX_REQUESTS_IN_FLIGHT,
-    MAX_TURN_READ_BYTES,
+use crate::base::knobs::{
+    MAX_ACTIVE_READS, MAX_HELD_REPLY_BYTES, MAX_REQUESTS_IN_FLIGHT, MAX_TURN_READ_BYTES,
 };
+use crate::base::limits::IMMEDIATE_REPLY_SPEEDUP;
 use crate::serve::handler::Given;
 use crate::serve::session::{Answer, Reply};
 
@@ -157,7 +157,9 @@ impl Order {
     /// Returns whether a request with the given data access can start now, without exceeding a limit or conflicting
     /// with requests in flight.
     pub(crate) fn admits(&self, touches: Touches) -> bool {
-        if self.slots.len() >= MAX_REQUESTS_IN_FLIGHT || self.held_bytes >= MAX_HELD_REPLY_BYTES {
+        if self.slots.len() >= MAX_REQUESTS_IN_FLIGHT.get()
+            || self.held_bytes >= MAX_HELD_REPLY_BYTES.get()
+        {
             return false;
         }
         match touches {
@@ -169,10 +171,10 @@ impl Order {
             // task has reached its limit on bytes read between yields.
             Touches::Read(partition) => {
                 !self.is_turn_over()
-                    && self.reads.len() < MAX_ACTIVE_READS
+                    && self.reads.len() < MAX_ACTIVE_READS.get()
                     && (self.appends == 0 || !self.works().any(|work| work.writes(partition)))
             }
-            Touches::ReadAny => self.reads.len() < MAX_ACTIVE_READS && self.appends == 0,
+            Touches::ReadAny => self.reads.len() < MAX_ACTIVE_READS.get() && self.appends == 0,
             Touches::Everything => self.slots.is_empty(),
         }
     }
@@ -245,7 +247,7 @@ impl Order {
     /// Returns whether the connection task has read `MAX_TURN_READ_BYTES` in this poll and must yield. If so,
     /// `poll_reads` may have left some reads unpolled.
     pub(crate) fn is_turn_over(&self) -> bool {
-        self.turn_bytes >= MAX_TURN_READ_BYTES
+        self.turn_bytes >= MAX_TURN_READ_BYTES.get()
     }
 
     /// Polls the in-flight reads, stopping early if the [read budget is spent](Self::is_turn_over).
@@ -256,7 +258,7 @@ impl Order {
         let (first, slots, held) = (self.first, &mut self.slots, &mut self.held_bytes);
         let (turn, appends) = (&mut self.turn_bytes, (&mut self.appends, &mut self.append_bytes));
         self.reads.retain(|number| {
-            if *turn >= MAX_TURN_READ_BYTES {
+            if *turn >= MAX_TURN_READ_BYTES.get() {
                 return true;
             }
             let slot = usize::try_from(number - first).ok().and_then(|at| slots.get_mut(at));

@@ -19,7 +19,7 @@ use crate::base::compute::apart;
 use crate::base::config::DEFAULT_USER;
 use crate::base::debug::line::Line;
 use crate::base::ids::Ids;
-use crate::base::limits::LONG_REQUEST_WORDS;
+use crate::base::knobs::LONG_REQUEST_WORDS;
 use crate::base::metrics::{Ended, Outcome, Tally};
 use crate::base::slow::RequestSummary;
 use crate::serve::handler::{self, Caller, Target};
@@ -159,7 +159,7 @@ impl Session {
     /// Accepts one request. A long request is parsed on another thread.
     pub(crate) fn request(&mut self, request: &Request<'_>, now: Mono) {
         let name = request.words().next().map(Word::as_bytes).unwrap_or_default();
-        if request.len() < LONG_REQUEST_WORDS {
+        if request.len() < LONG_REQUEST_WORDS.get() {
             return self.understood(AnyCommand::parse(request), name, now);
         }
         let (io, name, request) =

@@ -11,7 +11,7 @@ use sierradb_protocol::Refusal;
 use tokio::sync::{Notify, Semaphore};
 use uuid::Uuid;
 
-use crate::base::limits::SUBSCRIPTION_READERS;
+use crate::base::knobs::SUBSCRIPTION_READERS;
 use crate::serve::pubsub::Form;
 use crate::serve::subscription::window::Window;
 
@@ -53,7 +53,7 @@ impl Lane {
     pub(crate) fn new(dialect: Dialect, kill: Shutdown) -> Self {
         Self {
             dialect: Mutex::new(dialect),
-            readers: Semaphore::new(SUBSCRIPTION_READERS),
+            readers: Semaphore::new(SUBSCRIPTION_READERS.get()),
             closing: AtomicWaker::new(),
             kill,
         }

@@ -12,7 +12,7 @@ use sierradb_io::{mutant, site};
 use sierradb_net::limits::OWN_OUTPUT_BYTES;
 use sierradb_net::{OutputBudget, OutputLease, PushClosed};
 
-use crate::base::limits::{SUBSCRIPTION_BATCH_BYTES, SUBSCRIPTION_BATCH_EVENTS};
+use crate::base::knobs::{SUBSCRIPTION_BATCH_BYTES, SUBSCRIPTION_BATCH_EVENTS};
 use crate::serve::shared::Shared;
 use crate::serve::subscription::handle::Subscription;
 
@@ -66,8 +66,8 @@ impl Share {
                 // be discarded and read again repeatedly.
                 let half = output.open_bytes() / 2;
                 (
-                    (half / FRAME_BYTES).clamp(1, SUBSCRIPTION_BATCH_EVENTS),
-                    half.min(SUBSCRIPTION_BATCH_BYTES),
+                    (half / FRAME_BYTES).clamp(1, SUBSCRIPTION_BATCH_EVENTS.get()),
+                    half.min(SUBSCRIPTION_BATCH_BYTES.get()),
                 )
             }
             Self::Usual | Self::Little => (LITTLE_EVENTS, OWN_OUTPUT_BYTES / 4),
@@ -119,7 +119,7 @@ mod tests {
         let (events, bytes) = Share::Usual.batch(&output);
         assert!(events > LITTLE_EVENTS);
         assert!(output.try_take(events * FRAME_BYTES + bytes).is_some());
-        let whole = (SUBSCRIPTION_BATCH_EVENTS, SUBSCRIPTION_BATCH_BYTES);
+        let whole = (SUBSCRIPTION_BATCH_EVENTS.get(), SUBSCRIPTION_BATCH_BYTES.get());
         assert_eq!(Share::Usual.batch(&OutputBudget::default()), whole);
     }
 }

@@ -8,7 +8,7 @@ use sierradb_net::WaitCount;
 use tokio::sync::{Notify, Semaphore};
 use tokio::task::yield_now;
 
-use crate::base::limits::SUBSCRIPTION_READS_PER_ROUND;
+use crate::base::knobs::SUBSCRIPTION_READS_PER_ROUND;
 
 /// The node-wide scheduler of subscription reads.
 #[derive(Debug)]
@@ -22,7 +22,7 @@ pub(crate) struct Turns {
 
 impl Turns {
     pub(crate) fn new() -> Self {
-        let left = Semaphore::new(SUBSCRIPTION_READS_PER_ROUND);
+        let left = Semaphore::new(SUBSCRIPTION_READS_PER_ROUND.get());
         Self { left, waiting: WaitCount::default(), wanted: Notify::new() }
     }
 
@@ -43,8 +43,9 @@ impl Turns {
             self.wanted.notified().await;
             while self.waiting.is_anybody() {
                 yield_now().await;
-                let used =
-                    SUBSCRIPTION_READS_PER_ROUND.saturating_sub(self.left.available_permits());
+                let used = SUBSCRIPTION_READS_PER_ROUND
+                    .get()
+                    .saturating_sub(self.left.available_permits());
                 self.left.add_permits(used);
             }
         }
@@ -82,6 +83,6 @@ mod tests {
         let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
         assert!(matches!(runtime.block_on(all), Either::Left(_)));
         assert_eq!(read.get(), 300, "everybody comes to read");
-        assert!(most.get() <= 2 * SUBSCRIPTION_READS_PER_ROUND, "{} at once", most.get());
+        assert!(most.get() <= 2 * SUBSCRIPTION_READS_PER_ROUND.get(), "{} at once", most.get());
     }
 }

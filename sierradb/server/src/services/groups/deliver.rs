@@ -21,7 +21,8 @@ use super::offer::{has_work, is_free};
 use super::progress::GroupState;
 use crate::base::errors;
 use crate::base::event::view;
-use crate::base::limits::{GROUP_BATCH_MAX_BYTES, GROUP_SKIPS_UNSAVED, GROUP_TICK, PARKED_MAX};
+use crate::base::knobs::{GROUP_BATCH_MAX_BYTES, GROUP_SKIPS_UNSAVED};
+use crate::base::limits::{GROUP_TICK, PARKED_MAX};
 
 /// Describes the events to read for one batch. The partition is reserved for this read until the plan is dropped.
 struct Plan<'a> {
@@ -121,7 +122,7 @@ fn plan<'a>(
 impl Plan<'_> {
     async fn find(&self) -> Result<PlannedEvents, ReadError> {
         let (database, search) = (&self.service.database, &self.group.search);
-        let max_bytes = GROUP_BATCH_MAX_BYTES.min(self.service.reply_max_bytes);
+        let max_bytes = GROUP_BATCH_MAX_BYTES.get().min(self.service.reply_max_bytes);
         let range = |start| ReadRange { max_bytes, ..ReadRange::from(start, self.max_events) };
         let next = self.position.next;
         let Some((stream, version)) = &self.retry else {
@@ -220,7 +221,7 @@ impl Plan<'_> {
         if let Some(stream) = batch.stream().filter(|_| *is_complete && self.repeats.is_none()) {
             cursor.unpark(stream);
         }
-        batch.retry.is_some() || cursor.skipped >= GROUP_SKIPS_UNSAVED
+        batch.retry.is_some() || cursor.skipped >= GROUP_SKIPS_UNSAVED.get()
     }
 
     fn with_cursor(&self, change: impl FnOnce(&mut Cursor)) {

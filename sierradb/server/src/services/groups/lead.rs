@@ -15,7 +15,8 @@ use super::definitions::{Definition, Definitions, NOTES_PER_READ};
 use super::message::Fault;
 use super::progress::{GroupState, NOTE_NAME, Progress, Replay, base_of};
 use crate::base::errors;
-use crate::base::limits::{PROGRESS_NOTE_BYTES, PROGRESS_SPARE_ITEMS};
+use crate::base::knobs::PROGRESS_NOTE_BYTES;
+use crate::base::limits::PROGRESS_SPARE_ITEMS;
 use crate::base::metrics::Metrics;
 use crate::data::coordinator::{Coordinator, Leadership};
 use crate::data::store::Store;
@@ -245,7 +246,7 @@ impl Lead {
             if !progress.has_unsaved() {
                 return Ok(());
             }
-            let save = progress.begin_save(limit.min(PROGRESS_NOTE_BYTES), spare_items);
+            let save = progress.begin_save(limit.min(PROGRESS_NOTE_BYTES.get()), spare_items);
             save.map_err(|error| errors::internal(&error.to_string()))?
         };
         let mut len = 0;

@@ -26,7 +26,8 @@ use super::lead::Leader;
 use super::message::{Fault, stream_id};
 use super::rules::Rule;
 use super::unreadable::{StreamReader, Target, Trims, is_unreadable};
-use crate::base::limits::{REMOVAL_STEP_BYTES, REMOVAL_STEP_TIME};
+use crate::base::knobs::REMOVAL_STEP_BYTES;
+use crate::base::limits::REMOVAL_STEP_TIME;
 
 const NANOS_PER_MILLI: u64 = 1_000_000;
 
@@ -430,7 +431,7 @@ impl<'a> Scan<'a> {
     }
 
     fn is_full(&self, slice: &Slice) -> bool {
-        slice.expired.len() >= self.capacity || slice.older_bytes >= REMOVAL_STEP_BYTES
+        slice.expired.len() >= self.capacity || slice.older_bytes >= REMOVAL_STEP_BYTES.get()
     }
 
     /// Adds the visible events of `event`'s stream with versions below `before` to `slice`, which must not be full.

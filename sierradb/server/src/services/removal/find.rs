@@ -18,8 +18,9 @@ use super::Removals;
 use super::history::check_cursor;
 use super::message::{Fault, Hit, Hits, Label, Outcome, Request, Step, TagQuery, unexpected};
 use super::route::{bucket_of, has_copies, on_node, run_step};
+use crate::base::knobs::REMOVAL_STEP_BYTES;
 use crate::base::limits::{
-    ERASURE_LOOKUP_TIME, ERASURE_WAIT, REMOVAL_RETRY_PAUSE, REMOVAL_STEP_BYTES, REMOVAL_STEP_TIME,
+    ERASURE_LOOKUP_TIME, ERASURE_WAIT, REMOVAL_RETRY_PAUSE, REMOVAL_STEP_TIME,
 };
 
 /// The first cluster protocol version that supports `EERASURE FIND`.
@@ -135,8 +136,10 @@ pub(super) async fn search_here(
     let (mut hits, mut next) = (Vec::new(), Some(query.from));
     while let Some((number, start)) = next {
         let partition = PartitionId::new(number);
-        let range =
-            ReadRange { max_bytes: REMOVAL_STEP_BYTES, ..ReadRange::from(start, ERASE_IDS_MAX) };
+        let range = ReadRange {
+            max_bytes: REMOVAL_STEP_BYTES.get(),
+            ..ReadRange::from(start, ERASE_IDS_MAX)
+        };
         let rest = match database.search(partition, &search, range).await {
             Ok(found) => {
                 hits.extend(found.events.iter().map(|it| Hit {

@@ -12,7 +12,8 @@ use sierradb_protocol::{ParseError, PartitionId, Quoted, Refusal};
 use super::Removals;
 use super::message::Label;
 use crate::base::errors;
-use crate::base::limits::{ERASURE_LOOKUP_TIME, ERASURE_LOOKUPS, REMOVAL_STEP_BYTES};
+use crate::base::knobs::{ERASURE_LOOKUPS, REMOVAL_STEP_BYTES};
+use crate::base::limits::ERASURE_LOOKUP_TIME;
 
 const NANOS_PER_MILLI: u64 = 1_000_000;
 
@@ -24,8 +25,10 @@ pub(crate) async fn run(service: &Removals, cursor: ErasureCursor) -> Result<Era
     // All nodes enable redaction before the first erasure, so there is nothing to list while it is disabled.
     page.next = store.has_feature(Feature::Redaction).then_some(cursor);
     'page: while let Some(ErasureCursor { source, position }) = page.next {
-        let range =
-            ReadRange { max_bytes: REMOVAL_STEP_BYTES, ..ReadRange::from(position, ERASE_IDS_MAX) };
+        let range = ReadRange {
+            max_bytes: REMOVAL_STEP_BYTES.get(),
+            ..ReadRange::from(position, ERASE_IDS_MAX)
+        };
         let notes = match store.read_notes((source, NoteStream::Removals), range).await {
             // A single-node server skips an unreadable removal record. A cluster repairs the record from another
             // replica instead.
@@ -89,7 +92,7 @@ async fn records_of(
     let audit = String::from_utf8_lossy(&note.metadata);
     let (user, reason) = audit.rsplit_once('\n').unwrap_or((&*audit, ""));
     let mut records = Vec::with_capacity(targets.sequences.len());
-    for sequences in targets.sequences.chunks(ERASURE_LOOKUPS) {
+    for sequences in targets.sequences.chunks(ERASURE_LOOKUPS.get()) {
         let read = |sequence: u64| Box::pin(record_of(service, targets.partition, sequence));
         records.extend(try_join_all(sequences.iter().copied().map(read)).await?);
         tokio::task::consume_budget().await;

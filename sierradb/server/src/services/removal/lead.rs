@@ -23,7 +23,8 @@ use super::rules::Rule;
 use super::unreadable::{Target, Trims};
 use crate::base::debug::purge::Purge;
 use crate::base::errors;
-use crate::base::limits::{AUDIT_USER_MAX_BYTES, REMOVAL_STEP_BYTES, REMOVAL_STEP_EVENTS};
+use crate::base::knobs::REMOVAL_STEP_BYTES;
+use crate::base::limits::{AUDIT_USER_MAX_BYTES, REMOVAL_STEP_EVENTS};
 use crate::base::tuning::Tuning;
 use crate::data::coordinator::{Coordinator, Leadership};
 use crate::data::store::Store;
@@ -173,7 +174,7 @@ impl<'a> Leader<'a> {
     /// Returns the read range `start..=last`, with the event and byte limits of one removal step.
     pub(super) fn page(self, start: u64, last: u64) -> ReadRange {
         let range = ReadRange::from(start, self.step_events());
-        ReadRange { end: last, max_bytes: REMOVAL_STEP_BYTES, ..range }
+        ReadRange { end: last, max_bytes: REMOVAL_STEP_BYTES.get(), ..range }
     }
 
     /// Returns the outline (ids and removal status) of the event at a stream version, even if the event is trimmed.

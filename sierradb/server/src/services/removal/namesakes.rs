@@ -10,7 +10,8 @@ use super::Removals;
 use super::message::{Outcome, Step, Stream, unexpected};
 use super::route::{bucket_of, run_step};
 use crate::base::errors;
-use crate::base::limits::{ERASURE_LOOKUP_TIME, ERASURE_LOOKUPS};
+use crate::base::knobs::ERASURE_LOOKUPS;
+use crate::base::limits::ERASURE_LOOKUP_TIME;
 
 #[derive(Default)]
 pub(super) struct Namesakes {
@@ -42,7 +43,7 @@ async fn in_bucket(
     let partitions: Vec<_> =
         service.database.partitions_of(bucket_id).filter(|it| Some(it.get()) != own).collect();
     let mut found = Namesakes { keys: Vec::new(), unchecked: partitions.len() as u64 };
-    for partitions in partitions.chunks(ERASURE_LOOKUPS) {
+    for partitions in partitions.chunks(ERASURE_LOOKUPS.get()) {
         let look = |it| service.io.timeout(ERASURE_LOOKUP_TIME, Box::pin(key_in(service, it, id)));
         let outcomes = join_all(partitions.iter().copied().map(look)).await;
         if outcomes.iter().all(Option::is_none) {

@@ -23,7 +23,8 @@ use tokio::sync::oneshot;
 use super::password::Guess;
 use super::user::User;
 use crate::base::clients::Client;
-use crate::base::limits::{CLOSED_LOGIN_PAUSE, FAILED_HASHES_KEPT, LOGIN_GRACE};
+use crate::base::knobs::FAILED_HASHES_KEPT;
+use crate::base::limits::{CLOSED_LOGIN_PAUSE, LOGIN_GRACE};
 
 /// A login attempt whose password must be hashed before it can be checked.
 pub(super) struct Login {
@@ -143,7 +144,7 @@ impl Queue {
     }
 
     fn record_failure(&mut self, login: &Login, at: Mono) {
-        if self.failures.len() == FAILED_HASHES_KEPT {
+        if self.failures.len() == FAILED_HASHES_KEPT.get() {
             self.failures.pop_front();
         }
         let Login { client, user, .. } = login;

@@ -19,7 +19,8 @@ use sierradb_io::{Io, mutant};
 use sierradb_protocol::Refusal;
 
 use super::stamp::Position;
-use crate::base::limits::{USERS_CHANGES_PER_REPLACEMENT, USERS_NOTE_MAX_BYTES};
+use crate::base::knobs::USERS_CHANGES_PER_REPLACEMENT;
+use crate::base::limits::USERS_NOTE_MAX_BYTES;
 use crate::data::store::Store;
 
 pub(super) mod fuzz;
@@ -169,7 +170,7 @@ impl Notes<'_> {
             false => after(version),
         };
         // Write a full snapshot periodically, so that the cost of a read stays proportional to the number of users.
-        let is_due = version - start > USERS_CHANGES_PER_REPLACEMENT.max(lines.len() as u64);
+        let is_due = version - start > USERS_CHANGES_PER_REPLACEMENT.get().max(lines.len() as u64);
         if is_due || text.len() > self.note_bytes() {
             return self.replace(lines, epoch, expected).await;
         }

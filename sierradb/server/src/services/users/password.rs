@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use sha2::{Digest as _, Sha256};
 use sierradb_io::Io;
 
-use crate::base::limits::WRONG_GUESSES_KEPT;
+use crate::base::knobs::WRONG_GUESSES_KEPT;
 
 type Digest = [u8; 32];
 
@@ -105,7 +105,7 @@ impl Password {
         match &mut *self.known() {
             known if is_right => *known = Known::Is(guess.0),
             Known::IsNot(wrong) => {
-                if wrong.len() == WRONG_GUESSES_KEPT {
+                if wrong.len() == WRONG_GUESSES_KEPT.get() {
                     wrong.pop_front();
                 }
                 wrong.push_back(guess.0);

@@ -72,7 +72,7 @@ fn append_waits_only_for_reads_of_its_partition() {
 fn in_flight_reads_and_requests_are_limited() {
     let mut order = Order::default();
     let mut senders = Vec::new();
-    for _ in 0..MAX_ACTIVE_READS {
+    for _ in 0..MAX_ACTIVE_READS.get() {
         assert!(order.admits(Touches::ReadAny));
         let (sender, work) = read(None);
         senders.push(sender);
@@ -82,7 +82,7 @@ fn in_flight_reads_and_requests_are_limited() {
     while order.admits(Touches::Nothing) {
         order.push(ticket(), done(0));
     }
-    assert_eq!(order.slots.len(), MAX_REQUESTS_IN_FLIGHT);
+    assert_eq!(order.slots.len(), MAX_REQUESTS_IN_FLIGHT.get());
 }
 
 #[test]
@@ -100,7 +100,7 @@ fn remaining_replies_stay_in_order_after_a_partial_drain() {
 fn reads_beyond_the_byte_limit_per_poll_are_deferred_to_the_next_poll() {
     let mut order = Order::default();
     for _ in 0..5 {
-        let reply = Reply::Encoded(bytes::BytesMut::zeroed(MAX_TURN_READ_BYTES / 2));
+        let reply = Reply::Encoded(bytes::BytesMut::zeroed(MAX_TURN_READ_BYTES.get() / 2));
         let future = Box::pin(std::future::ready(reply));
         order.push(ticket(), Work::Read { future, partition: None });
     }

@@ -28,7 +28,7 @@ fn written_users_are_read_back_from_a_bounded_number_of_log_records() {
             written = notes.change(written, &[(name, text)].into()).await.unwrap();
             let read = users(notes).await.unwrap();
             assert_eq!((&read.lines, read.position), (&model, written.position));
-            assert!(read.position.version - read.start <= USERS_CHANGES_PER_REPLACEMENT + 1);
+            assert!(read.position.version - read.start <= USERS_CHANGES_PER_REPLACEMENT.get() + 1);
         }
     });
 }

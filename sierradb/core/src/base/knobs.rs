@@ -1,0 +1,126 @@
+//! The counts, sizes and thresholds that the simulator lowers, each with the least value at which the code must work.
+
+use super::limits;
+
+sierradb_io::knobs! {
+    /// Preallocated zeros are written in chunks of this size, so that a log write to the same file waits for at most
+    /// one chunk.
+    SPACE_PIECE_BYTES: u64 = 1 << 20, least 32 << 10;
+
+    /// The step size when the log writer runs out of preallocated space and allocates inline. It is small because the
+    /// connections on the writer's thread are blocked meanwhile.
+    SPACE_URGENT_BYTES: u64 = 1 << 20, least 32 << 10;
+
+    /// The maximum number of events per transaction whose stream heads (latest versions) are prefetched before the
+    /// append is validated. Looking up the heads for further events may need a background read.
+    PREFETCHED_HEADS: usize = 16, least 1;
+
+    /// The number of index files that a lookup reads before it yields to other tasks.
+    SEARCH_TURN_SOURCES: u32 = 64, least 1;
+
+    /// An index merge syncs its output and checks free space after this many bytes. This bounds the unsynced merge data
+    /// that can delay a log sync.
+    MERGE_SYNC_BYTES: u64 = 4 << 20, least 16 << 10;
+
+    /// The largest batch buffer that a bucket keeps for reuse.
+    SPARE_MEMORY_BYTES: usize = 256 << 10, least 1 << 10;
+
+    /// How many commits may extend a stream cache entry since it was last read. Later events are fetched from the log
+    /// by the next read. The limit exists because each extension copies the entry, and unread streams would evict
+    /// useful entries.
+    UNREAD_EXTENSIONS_MAX: u8 = 8, least 1;
+
+    /// The most index pages that a lookup requests at once.
+    PREFETCHED_INDEX_PAGES: usize = 16, least 1;
+
+    /// A search yields to other tasks after this many work units, as defined at `SEARCH_WORK`.
+    SEARCH_TURN_WORK: u64 = 1_024, least 4;
+
+    /// If two search candidates are at most this many events apart, the events between them are read too, which is
+    /// cheaper than another index lookup.
+    SEARCH_GAP_EVENTS: u64 = 4, least 1;
+
+    /// A search by partition key also consults the stream whose id that key is derived from. This is the number of that
+    /// stream's sequences to fetch per index lookup.
+    SEARCH_OWN_STREAM_EVENTS: usize = 32, least 2;
+
+    /// After a segment is sealed, waiting appends must recompute which disk reads they need. At most this many do so
+    /// each time the admission lock is taken.
+    LOOKS_AT_ONCE: usize = 256, least 1;
+
+    /// Startup buffers up to this much log data that is not known to be synced, and then rewrites it in one write.
+    UNPROVEN_IN_MEMORY_BYTES: u64 = 4 << 20, least 4 << 10;
+
+    /// The maximum size of a frame of placeholders for one stream's lost events. It is also capped at a quarter of a
+    /// segment.
+    MAX_STAND_INS_BYTES: u64 = 64 << 10, least 1 << 10;
+
+    /// The database counts as idle once all logs together have grown by less than this within `SPACE_QUIET_TIME`.
+    SPACE_QUIET_BYTES: u64 = 256 << 10, least 4 << 10;
+
+    /// The bytes of log that the scrub reads between two pauses.
+    SCRUB_PIECE_BYTES: u64 = 1 << 20, least 128 << 10;
+
+    /// A busy writer writes a sync marker (a record of how far the log is synced) after this many syncs. More frequent
+    /// markers would gain little: each costs a system call, and the kernel may take seconds to write it to disk.
+    SYNCS_PER_MARKER: u32 = 16, least 2;
+
+    /// A batch of this many appends is written without waiting for more, so that disk I/O overlaps with request
+    /// handling. Measured with 64 pipelines of depth 16 (256 appends per bucket at once): values from 64 to 150 are 20
+    /// % faster than 200 or no limit, and at 40 the syncs use too much CPU.
+    LARGE_BATCH_APPENDS: usize = 100, least 2;
+
+    /// How many times the writer yields to let a small batch grow. It stops early when a yield brings no new appends.
+    GATHER_TURNS: usize = 8, least 1;
+
+    /// If a batch has more bytes than this, the log writer yields to the other writers on its thread before syncing.
+    LONE_BATCH_BYTES: u64 = 32 << 10, least 256;
+
+    /// The spacing, in log entries, of the sparse table of file offsets that a cluster node keeps for committed entries
+    /// in unsealed segments. The table locates entries that a replica requests again.
+    MARKED_ENTRIES: u64 = 64, least 2;
+
+    /// The number of random salts that a bucket fetches from the operating system at a time.
+    SALTS_PER_DRAW: usize = 256, least 1;
+
+    /// The maximum number of a bucket's events that are redacted in one batch. The other buckets are processed before
+    /// this bucket's next batch.
+    REDACTION_BATCH_EVENTS: usize = 65_536, least 4;
+
+    /// The number of bytes that a compaction processes between two pauses.
+    COMPACTION_STEP_BYTES: u64 = 512 << 10, least 16 << 10;
+}
+
+// These constants are part of the public API, so `limits` defines and describes them.
+sierradb_io::knobs! {
+    MAX_CACHE_SHARDS: u64 = limits::MAX_CACHE_SHARDS, least 1;
+    MAX_CACHED_RANGE: usize = limits::MAX_CACHED_RANGE, least 2 << 10;
+    LONG_READS: usize = limits::LONG_READS, least 1;
+    SPACE_STEP_BYTES: u64 = limits::SPACE_STEP_BYTES, least 128 << 10;
+    ZERO_STEP_BYTES: u64 = limits::ZERO_STEP_BYTES, least 32 << 10;
+    SPACE_AHEAD_BYTES: u64 = limits::SPACE_AHEAD_BYTES, least 16 << 10;
+    ZERO_BELOW_BYTES_PER_SECOND: u64 = limits::ZERO_BELOW_BYTES_PER_SECOND, least 16 << 10;
+    MIN_READ_AHEAD_BYTES: usize = limits::MIN_READ_AHEAD_BYTES, least 8 << 10;
+    MAX_READ_AHEAD_BYTES: usize = limits::MAX_READ_AHEAD_BYTES, least 32 << 10;
+    MAX_IN_FLIGHT_BYTES: u64 = limits::MAX_IN_FLIGHT_BYTES, least 4 << 10;
+    RECENT_FRAMES_BYTES: usize = limits::RECENT_FRAMES_BYTES, least 8 << 10;
+    UNREAD_FRAMES_BYTES: usize = limits::UNREAD_FRAMES_BYTES, least 1 << 10;
+    LARGE_FRAME_EVENTS: u16 = limits::LARGE_FRAME_EVENTS, least 2;
+    OPENED_FRAMES_BYTES: usize = limits::OPENED_FRAMES_BYTES, least 16 << 10;
+    SCAN_TURN_BYTES: usize = limits::SCAN_TURN_BYTES, least 512;
+    SCAN_CHUNK_EVENTS: usize = limits::SCAN_CHUNK_EVENTS, least 4;
+    COLD_READS_AT_ONCE: usize = limits::COLD_READS_AT_ONCE, least 2;
+    JOINED_FRAME_BYTES: u64 = limits::JOINED_FRAME_BYTES, least 256;
+    DELTA_LOG_BYTES: u64 = limits::DELTA_LOG_BYTES, least 8 << 10;
+    RECALLED_FRAMES: usize = limits::RECALLED_FRAMES, least 1;
+    REPAIR_COPY_BYTES: u64 = limits::REPAIR_COPY_BYTES, least 4 << 10;
+    EXPORT_PIECE_BYTES: usize = limits::EXPORT_PIECE_BYTES, least 4 << 10;
+    DIGEST_READ_BYTES: u64 = limits::DIGEST_READ_BYTES, least 8 << 10;
+    SEAL_BURST_BYTES_PER_SECOND: u64 = limits::SEAL_BURST_BYTES_PER_SECOND, least 4 << 10;
+    SEAL_AT_ONCE_BYTES: u64 = limits::SEAL_AT_ONCE_BYTES, least 160 << 10;
+    SPACE_BURST_BYTES: u64 = limits::SPACE_BURST_BYTES, least 64 << 10;
+    UNSTABLE_READ_BYTES: usize = limits::UNSTABLE_READ_BYTES, least 128;
+    INLINE_FILTERS: usize = limits::INLINE_FILTERS, least 1;
+    BACKUP_READ_BYTES: usize = limits::BACKUP_READ_BYTES, least 32 << 10;
+    BACKUP_SYNC_BYTES: u64 = limits::BACKUP_SYNC_BYTES, least 8 << 10;
+}
