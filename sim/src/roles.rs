@@ -1,7 +1,7 @@
 //! Roles: simulated applications and operators that run alongside the ordinary clients of the whole-system simulation,
 //! each on its own host.
 //!
-//! Each role is enabled in half of the simulations (swarm testing). Its module has:
+//! Each role is enabled in nearly half of the simulations (swarm testing). Its module has:
 //!
 //! - `Step`, which is plain data. The shrinker may remove any step, so a step does nothing if it does not apply.
 //! - `draw`, which generates one random [`Script`] for each actor of the role, and may add settings, machines and
@@ -31,7 +31,7 @@ mod users;
 
 use serde::{Deserialize, Serialize};
 use sierradb_io::Prng;
-use xxhash_rust::xxh3::xxh3_64;
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 pub use self::link::{Link, words};
 pub use self::monitor::run_script;
@@ -75,6 +75,16 @@ fn narrow(number: u64) -> usize {
 /// Returns a random element of `items`, which must not be empty.
 fn pick<T: Clone>(draw: &mut Prng, items: &[T]) -> T {
     draw.pick(items).cloned().expect("a choice has items")
+}
+
+/// Returns `choices`, or in a quarter of the runs only one to three of them. A role that mixes all its steps seldom
+/// builds up an extreme state, because they undo each other. `name` separates this draw from those for other lists.
+fn focus<T: Clone>(spec: &RunSpec, name: &str, choices: &[T]) -> Vec<T> {
+    let mut draw = Prng::new(xxh3_64_with_seed(name.as_bytes(), spec.seed));
+    if draw.chance(3, 4) {
+        return choices.to_vec();
+    }
+    (0..draw.between(1, 3)).filter_map(|_| draw.pick(choices).cloned()).collect()
 }
 
 impl Violation {
@@ -177,8 +187,8 @@ roles! {
     Forget in forget,
 }
 
-/// Adds roles (simulated applications and operators) to `spec`: those in `only` if given, and otherwise each role with
-/// probability one half.
+/// Adds roles (simulated applications and operators) to `spec`: those in `only` if given. Otherwise, a fifth of the
+/// runs get one or two roles, and the others get each role with probability one half.
 ///
 /// Adds none if the simulation's faults can destroy the only copy of an event, because the roles could then not predict
 /// their results exactly.
@@ -186,6 +196,9 @@ pub fn draw(spec: &mut RunSpec, only: Option<&[RoleKind]>) {
     if !spec.is_lossless() {
         return;
     }
+    let mut draw = Prng::new(spec.seed ^ 0x0066_6577);
+    let few: Vec<_> = (0..draw.between(1, 2)).map(|_| pick(&mut draw, RoleKind::ALL)).collect();
+    let only = only.or(draw.chance(1, 5).then_some(&few));
     for kind in RoleKind::ALL {
         let mut draw = Prng::new(spec.seed ^ xxh3_64(kind.to_string().as_bytes()));
         let is_drawn = draw.chance(1, 2);

@@ -114,6 +114,7 @@ pub(super) fn draw(draw: &mut Prng, spec: &mut RunSpec) -> Vec<Script<Step>> {
             kinds.extend(std::iter::repeat_n(kind, weight));
         }
     }
+    let kinds = super::focus(spec, "commands", &kinds);
     let (faults_ms, mut script) = (spec.settings.faults_ms, Vec::new());
     let mut add = |draw: &mut Prng, at_ms, kind| {
         let seed = u32::try_from(draw.below(1 << 32)).unwrap_or(0);

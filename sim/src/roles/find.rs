@@ -74,7 +74,7 @@ pub(super) fn draw(draw: &mut Prng, spec: &mut RunSpec) -> Vec<Script<Step>> {
     let mut timed: Vec<_> = (0..STEPS.0).map(|_| (draw.below(faults_ms), Action::Race)).collect();
     for _ in 0..STEPS.1 {
         let reads = [Action::Read, Action::Read, Action::Read, Action::Follow, Action::Keys];
-        timed.push((draw.below(faults_ms), pick(draw, &reads)));
+        timed.push((draw.below(faults_ms), pick(draw, &super::focus(spec, "find", &reads))));
     }
     timed.sort_by_key(|(at_ms, _)| *at_ms);
     timed.push((faults_ms, Action::Settle));

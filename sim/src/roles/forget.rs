@@ -113,6 +113,7 @@ pub(super) fn draw(draw: &mut Prng, spec: &mut RunSpec) -> Vec<Script<Step>> {
     ];
     let chosen = pick(draw, &[1, 2, 3, 3, 3, 5, 6, 7, 7]);
     removals.extend((0..).zip(kinds).filter(|(bit, _)| chosen >> bit & 1 == 1).flat_map(|it| it.1));
+    let removals = super::focus(spec, "forget", &removals);
     let mut timed = vec![(0, Action::Write)];
     for _ in 0..STEPS {
         timed.push((draw.below(faults_ms), Action::Write));

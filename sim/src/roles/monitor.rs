@@ -71,6 +71,10 @@ pub(super) fn draw(draw: &mut Prng, spec: &mut RunSpec) -> Vec<Script<Step>> {
         ACTIONS.iter().filter(|(action, _)| *action == Action::Append || draw.chance(2, 3));
     let actions: Vec<Action> =
         enabled.flat_map(|(action, weight)| vec![*action; *weight]).collect();
+    let mut actions = super::focus(spec, "monitor", &actions);
+    if !actions.contains(&Action::Append) {
+        actions.push(Action::Append);
+    }
     let mut steps = vec![Step::StartSandbox(draw.next_u64())];
     steps.extend(
         (0..draw.between(15, 50)).map(|_| Step::Sandbox(pick(draw, &actions), draw.next_u64())),

@@ -74,7 +74,7 @@ pub(super) fn draw(draw: &mut Prng, spec: &mut RunSpec) -> Vec<Script<Step>> {
     let first_read_ms = draw.below(faults_ms * 2 / 3 + 1);
     for _ in 0..STEPS.1 {
         let reads = [Action::Follow, Action::Follow, Action::Follow, Action::Replay, Action::Probe];
-        let action = draw.pick(&reads).copied().unwrap_or(Action::Follow);
+        let action = pick(draw, &super::focus(spec, "order", &reads));
         timed.push((draw.between(first_read_ms, faults_ms), action));
     }
     timed.sort_by_key(|(at_ms, _)| *at_ms);

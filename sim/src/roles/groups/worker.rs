@@ -9,6 +9,7 @@ use super::client::{Client, unexpected};
 use super::pick;
 use crate::history::Seen;
 use crate::oracle::group::Batch;
+use crate::roles::focus;
 use crate::violation::{Checked, Violation, require};
 use crate::workload::answer;
 use crate::workload::stage::{now_ms, sleep_ms};
@@ -25,7 +26,7 @@ impl Client<'_> {
         }
         let Some(batch) = batch else { return Ok(()) };
         let (event, lease_ms) = (pick(draw, &batch.events), self.group.model.borrow().lease_ms);
-        match draw.below(12) {
+        match pick(draw, &focus(self.seat.spec(), "groups", &Vec::from_iter(0..12))) {
             0 => return self.finish("RELEASE", &batch, event.sequence, draw).await.map(drop),
             1..3 => return self.park(&batch, &event, draw).await,
             3 => {
