@@ -2,7 +2,7 @@
 
 use super::build::{self, Numbered};
 use super::report::{self, Judged};
-use super::{sample, search, trial};
+use super::{rare, sample, search, trial};
 use crate::error::Failure;
 use std::path::Path;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -32,7 +32,7 @@ pub(crate) struct Options {
 pub(crate) fn run(root: &Path, options: &Options) -> Result<(), Failure> {
     let (started, folder, size) = (Instant::now(), root.join(FOLDER), usize::from(options.sample));
     let _lock = lock(&folder)?;
-    let files = sample::read(root)?;
+    let (files, kept) = (sample::read(root)?, rare::read(root)?);
     let mut all = sample::mutants(&files)?;
     if let Some(commit) = &options.since {
         sample::keep_changed(root, commit, &mut all)?;
@@ -55,13 +55,16 @@ pub(crate) fn run(root: &Path, options: &Options) -> Result<(), Failure> {
 
     let step = |name: &str| println!("--- {name}, after {} s", started.elapsed().as_secs());
     step("running the shadow pass");
-    let shadow = on_all_cores(&search::shadow_seeds(), |seed| {
+    let shadow = on_all_cores(&search::shadow_seeds(&kept, seed), |seed| {
         let clean = trial::run(&simulator, *seed, None, CLEAN_LIMIT)?;
         if let Some(signature) = &clean.failure {
             println!("FAIL without a mutant: sim run {seed}   # {signature}");
         }
         Ok((*seed, clean))
     })?;
+
+    std::fs::write(folder.join("rare-seeds.txt"), rare::text(&rare::choose(&shadow, &kept)))
+        .map_err(Failure::file(&folder))?;
 
     step("running the mutants");
     let judged = on_all_cores(&Vec::from_iter(mutants.iter().take(size)), |&(&number, mutant)| {

@@ -9,8 +9,8 @@ use crate::error::Failure;
 use std::cmp::Reverse;
 use std::time::Duration;
 
-/// The number of seeds that the shadow pass runs in each lane.
-const SHADOW_SEEDS: [(&str, u64); 4] =
+/// The number of seeds that the shadow pass runs in each lane, including the kept ones.
+pub(super) const SHADOW_SEEDS: [(&str, usize); 4] =
     [("everything", 500), ("disk", 200), ("replica", 100), ("members", 100)];
 
 /// The most seeds on which one mutant runs. A survivor that differs in fewer seeds "seldom differs".
@@ -35,11 +35,15 @@ pub(super) enum Verdict {
     Survived { differing: usize, tried: usize, changed: usize },
 }
 
-pub(super) fn shadow_seeds() -> Vec<Seed> {
-    SHADOW_SEEDS
-        .into_iter()
-        .flat_map(|(lane, count)| (0..count).map(move |number| Seed { lane, number }))
-        .collect()
+/// Returns the `kept` seeds, and new ones that depend on the seed of the sample.
+pub(super) fn shadow_seeds(kept: &[Seed], sample_seed: u64) -> Vec<Seed> {
+    let first = hash(sample_seed) >> 40;
+    let of_lane = |(lane, count)| {
+        let new =
+            (first..).map(move |number| Seed { lane, number }).filter(|it| !kept.contains(it));
+        kept.iter().copied().filter(move |it| it.lane == lane).chain(new).take(count)
+    };
+    SHADOW_SEEDS.into_iter().flat_map(of_lane).collect()
 }
 
 /// Tests a mutant on the clean runs of `shadow` in which it differs. `run` runs a seed with it, within a time limit.

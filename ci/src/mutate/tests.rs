@@ -1,9 +1,9 @@
 use super::build::causes;
 use super::mutant::{Mutant, rewrite};
 use super::report::{Judged, markdown};
-use super::search::{MUTANT_SEEDS, Verdict, judge};
+use super::search::{MUTANT_SEEDS, Verdict, judge, shadow_seeds};
 use super::trial::{self, Seed, Trial};
-use super::{find, sample};
+use super::{find, rare, sample};
 use crate::shell;
 use serde_json::json;
 use std::os::unix::fs::PermissionsExt;
@@ -186,4 +186,26 @@ fn hang_and_crash_count_as_noticed_but_a_usage_error_does_not() {
     assert_eq!(run(1, 50).unwrap().failure.unwrap(), "hang");
     assert_eq!(run(2, 60_000).unwrap().failure.unwrap(), "crash");
     assert!(run(3, 60_000).is_err() && run(4, 60_000).is_err());
+}
+
+#[test]
+fn only_clean_seeds_that_reach_a_rare_condition_are_kept() {
+    let mut shadow: Vec<_> = (0..50).map(|number| clean(number, Some(1))).collect();
+    shadow[7].1.differences.insert(1, 3);
+    shadow[8].1.differences.insert(1, 0);
+    shadow[9].1.differences.extend([(1, 1), (2, 1)]);
+    shadow[10].1.differences.insert(3, 1);
+    shadow[10].1.failure = Some("hang".to_owned());
+    assert_eq!(rare::choose(&shadow, &[seed(30), seed(7)]), [seed(9), seed(7), seed(30)]);
+}
+
+#[test]
+fn kept_seeds_replace_new_ones_in_the_shadow_pass() {
+    let kept = rare::parse(&rare::text(&[seed(u64::MAX)])).unwrap();
+    let (with, without) = (shadow_seeds(&kept, 1), shadow_seeds(&[], 2));
+    assert_eq!(with.len(), without.len());
+    assert!(with.contains(&seed(u64::MAX)));
+    assert!(with.iter().all(|it| !without.contains(it)), "another sample tries other seeds");
+    assert_eq!(rare::parse("disk 1\r\n\r\ndisc 2\r\n"), Err("disc 2"));
+    rare::parse(include_str!("../../../sim/rare-seeds.txt")).unwrap();
 }

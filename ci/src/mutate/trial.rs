@@ -18,7 +18,7 @@ const OUTPUTS: usize = 1;
 const PANIC_CODE: i32 = 101;
 
 /// One seed of one of the simulator's lanes.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) struct Seed {
     pub(super) lane: &'static str,
     pub(super) number: u64,
