@@ -11,6 +11,7 @@ use sierradb_io::{Site, sim};
 
 use crate::config::{DiskSpec, Limits};
 use crate::lane::{disk, everything, group};
+use crate::modes::Modes;
 use crate::roles::RoleKind;
 use crate::roles::table::Form;
 use crate::spec::RunSpec;
@@ -110,6 +111,8 @@ pub struct Tally {
     pub marks: BTreeMap<Site, u64>,
     /// The commands, subcommands and options that were sent.
     pub sent: BTreeSet<Form>,
+    /// The promises that were tested in each mode.
+    pub modes: Modes,
 }
 
 /// The combined results of running a range of seeds.
@@ -123,6 +126,8 @@ pub struct Summary {
     pub marks: BTreeMap<Site, MarkHits>,
     /// The commands, subcommands and options that were sent.
     pub sent: BTreeSet<Form>,
+    /// The promises that were tested in each mode.
+    pub modes: Modes,
     /// The failures, sorted by seed.
     pub failures: Vec<Failure>,
 }
@@ -228,7 +233,10 @@ fn run_everything(spec: &RunSpec, mutants: &BTreeSet<String>, trace_lines: usize
     let trace = outcome.events.iter().skip(first).map(ToString::to_string).collect();
     let result = match outcome.violation {
         Some((violation, _)) => Err(violation),
-        None => Ok(outcome.report.tally()),
+        None => {
+            let tally = outcome.report.tally();
+            Ok(Tally { modes: Modes::of(spec, &tally.counts), ..tally })
+        }
     };
     Outcome { result, trace_hash: outcome.trace_hash, trace }
 }
@@ -288,6 +296,7 @@ impl Summary {
             *self.counts.entry(name).or_default() += count;
         }
         self.sent.extend(&tally.sent);
+        self.modes.add(&tally.modes);
         for (site, hits) in &tally.marks {
             let mark = self.marks.entry(*site).or_default();
             mark.hits += hits;

@@ -27,6 +27,7 @@ pub mod history;
 pub mod lane;
 pub mod link;
 pub mod marks;
+pub mod modes;
 pub mod mutants;
 pub mod nemesis;
 pub mod net;

@@ -15,6 +15,15 @@ pub struct Promise {
     pub faults: &'static str,
     /// The kinds of simulation that check this guarantee.
     pub lanes: &'static [Lane],
+    /// The counter which shows that a run of `everything` has tested this promise.
+    pub counter: &'static str,
+}
+
+impl Promise {
+    /// Names the counter of a promise that needs more than acknowledged appends to be tested.
+    const fn counted_by(self, counter: &'static str) -> Self {
+        Self { counter, ..self }
+    }
 }
 
 const fn promise(
@@ -24,7 +33,7 @@ const fn promise(
     faults: &'static str,
     lanes: &'static [Lane],
 ) -> Promise {
-    Promise { id, text, checkers, faults, lanes }
+    Promise { id, text, checkers, faults, lanes, counter: "acks" }
 }
 
 /// All promises, ordered by id.
@@ -91,7 +100,7 @@ pub const PROMISES: [Promise; 39] = [
         &["subscription"],
         "K W N D S Z C",
         &[Everything],
-    ),
+    ).counted_by("pushes"),
     promise(
         "P10",
         "A bucket has at most one leader per term, and a committed entry is never truncated",
@@ -182,124 +191,124 @@ pub const PROMISES: [Promise; 39] = [
         &["members"],
         "K W N D S Z C R",
         &[Everything, Members],
-    ),
+    ).counted_by("orders"),
     promise(
         "P23",
         "A backup is a consistent snapshot with every append acknowledged before it began, and an incomplete backup or restore is never taken for a complete one",
         &["backup"],
         "all",
         &[Everything],
-    ),
+    ).counted_by("backups"),
     promise(
         "P24",
         "A user can do exactly what its ACL rules allow, from the moment a change to them is acknowledged",
         &["rights"],
         "all",
         &[Everything],
-    ),
+    ).counted_by("users: denied"),
     promise(
         "P25",
         "Every command and option replies as documented, also in pipelines and transactions",
         &["commands"],
         "all",
         &[Everything],
-    ),
+    ).counted_by("drawn-requests"),
     promise(
         "P26",
         "While a majority of a bucket's voters is healthy and connected, an append succeeds within 8 seconds",
         &["service"],
         "all",
         &[Everything],
-    ),
+    ).counted_by("service: appends"),
     promise(
         "P27",
         "After a restore or recovery, clients of the old database never continue in the new history unawares",
         &["era"],
         "K W N D E F S Z C",
         &[Everything],
-    ),
+    ).counted_by("eras"),
     promise(
         "P28",
         "`verify`, `repair` and `recover` report exactly the corruption that exists, and keep every intact event",
         &["offline"],
         "R W E",
         &[Everything],
-    ),
+    ).counted_by("offline-verified"),
     promise(
         "P29",
         "INFO, metrics, health checks and exit codes agree with the data, and raise no false alarm",
         &["monitor"],
         "all",
         &[Everything],
-    ),
+    ).counted_by("inspections"),
     promise(
         "P30",
         "All ordered reads are prefixes of one sequence, in which an append comes after everything that its node had acknowledged or shown",
         &["order"],
         "all",
         &[Everything],
-    ),
+    ).counted_by("order: pages"),
     promise(
         "P31",
         "Clients neither see nor count notes, and no note is stored before every node requires its feature flags, which are never lost",
         &["notes"],
         "all",
         &[Everything],
-    ),
+    ).counted_by("order: notes probed"),
     promise(
         "P32",
         "A filtered read or subscription returns exactly the events that match, and its position skips none of them",
         &["filter"],
         "all",
         &[Everything],
-    ),
+    ).counted_by("find: pages"),
     promise(
         "P33",
         "The conditions of a stored write hold at its place in the log, a refusal rests on a committed event, and a repeat gets the first reply",
         &["conditions"],
         "all",
         &[Everything],
-    ),
+    ).counted_by("find: writes"),
     promise(
         "P34",
         "Every command on every node gives a name the same key, also after a join or a restore",
         &["keys"],
         "all",
         &[Everything],
-    ),
+    ).counted_by("find: names"),
     promise(
         "P35",
         "A consumer group delivers every matching event until it is done or parked, in the order of its stream, and leases a partition to one worker at a time",
         &["group"],
         "all",
         &[Everything],
-    ),
+    ).counted_by("groups: batches"),
     promise(
         "P36",
         "No acknowledged change of the shared users is lost or overwritten, all nodes end up with the same users, and a joined or restored node has them before its first reply",
         &["sharing"],
         "all",
         &[Everything],
-    ),
+    ).counted_by("sharing: changes"),
     promise(
         "P37",
         "No read returns erased content after the reply, no file of a node holds it once no node is pending, no mirror holds it after its next run, and nothing else is erased",
         &["erased"],
         "all",
         &[Everything],
-    ),
+    ).counted_by("forget: purges"),
     promise(
         "P38",
         "Reads skip and count exactly the trimmed events, an undo restores them until the grace period ends, and compaction loses no other content",
         &["trimmed"],
         "all",
         &[Everything],
-    ),
+    ).counted_by("forget: trims"),
     promise(
         "P39",
         "A retention rule trims only events that exceed its limits, by append time and the clocks of a majority, and none that a consumer group still needs",
         &["retention", "group"],
         "all",
         &[Everything],
-    ),
+    ).counted_by("forget: rules"),
 ];

@@ -127,6 +127,11 @@ macro_rules! roles {
         }
 
         impl Role {
+            /// Returns the name of the actor's role.
+            pub fn kind(&self) -> RoleKind {
+                match self { $(Self::$name(_) => RoleKind::$name,)* }
+            }
+
             /// Returns the number of steps in the actor's script.
             pub fn step_count(&self) -> usize {
                 match self { $(Self::$name(script) => script.len(),)* }

@@ -41,7 +41,7 @@ pub(super) struct RunArgs {
     /// Enable this deliberate bug; can be repeated (needs the `mutants` feature).
     #[arg(long = "mutant", value_parser = parse_mutant)]
     mutants: Vec<String>,
-    /// Print each coverage mark that was reached, with its number of hits and seeds, and each command or option that was never sent.
+    /// Print each coverage mark that was reached, with its number of hits and seeds, each command or option that was never sent, and the modes in which a promise was never tested.
     #[arg(long)]
     marks: bool,
     /// Print this many lines from the end of each failing seed's trace.
@@ -118,6 +118,9 @@ pub(super) fn run(args: RunArgs) -> Result<u8, Wrong> {
         }
         let forms = entries().flat_map(Entry::forms).filter(|_| lane == Lane::Everything);
         forms.filter(|it| !summary.sent.contains(it)).for_each(|it| say(&format!("UNSENT   {it}")));
+        for (promise, modes) in summary.modes.untested() {
+            say(&format!("UNTESTED {promise} with {}", modes.join(", ")));
+        }
     }
     if args.json {
         say(&as_json(&campaign, &summary, took));

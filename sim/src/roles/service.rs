@@ -97,6 +97,7 @@ async fn append(seat: &Seat, key: u32) -> Checked {
                 if let Some(mut link) = seat.connect(*machine).await {
                     last = seat.append(&mut link, key, 0).await?;
                     if matches!(last, Some(Value::Map(_))) {
+                        seat.stage.count("service: appends");
                         break;
                     }
                 }

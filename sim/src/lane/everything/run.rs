@@ -103,7 +103,7 @@ impl Report {
             ("events", self.events),
         ];
         let counts = counts.into_iter().chain(self.faults).chain(self.counts).collect();
-        Tally { counts, marks: self.marks, sent: self.sent }
+        Tally { counts, marks: self.marks, sent: self.sent, ..Tally::default() }
     }
 }
 
