@@ -7,6 +7,7 @@ use rustix::io::Errno;
 
 use super::fault::OpFault;
 use super::file::SimFile;
+use super::history::DiskAction;
 use super::names::NodeId;
 use super::op::{Door, Plan, Subject};
 use super::state::{DiskState, disk_error};
@@ -42,13 +43,35 @@ impl SimDisk {
         };
         self.door.perform(subject, work).await
     }
+
+    /// Runs an operation that changes a directory entry, and adds it to the history if it succeeds.
+    async fn change(
+        &self,
+        op: DiskOp,
+        action: DiskAction,
+        path: &Path,
+        apply: impl FnOnce(&mut DiskState) -> Result<(), Errno>,
+    ) -> Result<(), DiskError> {
+        let work = |state: &mut DiskState, _: &Plan| {
+            let node = state.tree.find(path).ok();
+            apply(state).map(|()| node)
+        };
+        let node = self.names(op, path, work).await?;
+        self.door.record(action, path, node);
+        Ok(())
+    }
 }
 
 impl Disk for SimDisk {
     fn open<'a>(&'a self, path: &'a Path, options: OpenOptions) -> DiskFut<'a, Arc<dyn File>> {
         Box::pin(async move {
-            let work = |state: &mut DiskState, _: &Plan| state.open(path, options);
-            let node = self.names(DiskOp::Open, path, work).await?;
+            let work = |state: &mut DiskState, _: &Plan| {
+                Ok((state.tree.find(path).is_err(), state.open(path, options)?))
+            };
+            let (is_new, node) = self.names(DiskOp::Open, path, work).await?;
+            if is_new {
+                self.door.record(DiskAction::Create, path, None);
+            }
             let path: PathBuf = path.to_path_buf();
             Ok(Arc::new(SimFile::new(self.door.clone(), node, path, options)) as Arc<dyn File>)
         })
@@ -59,7 +82,7 @@ impl Disk for SimDisk {
     }
 
     fn create_dir<'a>(&'a self, dir: &'a Path) -> DiskFut<'a, ()> {
-        Box::pin(self.names(DiskOp::CreateDir, dir, |state, _| {
+        Box::pin(self.change(DiskOp::CreateDir, DiskAction::Create, dir, |state| {
             state.room(1)?;
             let seq = state.next_seq();
             state.tree.create_dir(seq, dir)
@@ -79,7 +102,8 @@ impl Disk for SimDisk {
     }
 
     fn rename<'a>(&'a self, from: &'a Path, to: &'a Path) -> DiskFut<'a, ()> {
-        Box::pin(self.names(DiskOp::Rename, from, move |state, _| {
+        let action = DiskAction::Rename(to.to_owned());
+        Box::pin(self.change(DiskOp::Rename, action, from, move |state| {
             state.room(1)?;
             let seq = state.next_seq();
             state.tree.rename(seq, from, to)
@@ -87,7 +111,7 @@ impl Disk for SimDisk {
     }
 
     fn remove<'a>(&'a self, path: &'a Path) -> DiskFut<'a, ()> {
-        Box::pin(self.names(DiskOp::Remove, path, |state, _| {
+        Box::pin(self.change(DiskOp::Remove, DiskAction::Remove, path, |state| {
             let seq = state.next_seq();
             state.tree.remove(seq, path)
         }))
@@ -111,7 +135,8 @@ impl Disk for SimDisk {
                 Err(Errno::AGAIN)
             };
             let node = self.names(DiskOp::Lock, path, work).await?;
-            Ok(DirLock::new(Box::new(HeldLock { door: self.door.clone(), node })))
+            let held = HeldLock { door: self.door.clone(), node, path: path.to_owned() };
+            Ok(DirLock::new(Box::new(held)))
         })
     }
 }
@@ -120,10 +145,12 @@ impl Disk for SimDisk {
 struct HeldLock {
     door: Door,
     node: NodeId,
+    path: PathBuf,
 }
 
 impl Drop for HeldLock {
     fn drop(&mut self) {
+        self.door.record(DiskAction::Unlock, &self.path, None);
         let mut state = self.door.host.disk();
         if state.is_running(self.door.boot) {
             state.give_lock(self.node);

@@ -261,7 +261,7 @@ impl File for SimFile {
                 Ok((buf, result))
             };
             match self.door.complete(&plan, work).await {
-                Ok(done) => done,
+                Ok((buf, read)) => (buf, read.inspect_err(|error| self.door.record_failure(error))),
                 Err(error) => (BytesMut::new(), Err(error)),
             }
         })
@@ -306,7 +306,8 @@ impl File for SimFile {
                 let first = data.slice(..part);
                 let work =
                     |state: &mut DiskState, plan: &Plan| self.write(state, plan, &first, offset);
-                self.door.apply_early(&plan, work).await?;
+                let applied = self.door.apply_early(&plan, work).await;
+                applied.inspect_err(|error| self.door.record_failure(error))?;
             }
             plan.wait().await;
             let rest = data.slice(part..);

@@ -9,7 +9,7 @@
 //! - `disk` and `file` implement the traits, and `op` gives each operation its latency and faults. `state` holds the disk:
 //!   `names` models directories, and `inode` the cached and the durable contents (`image`) of a file.
 //! - `crash` decides what survives a crash, `fault` defines the faults that can be injected, and `untrue` has deliberate
-//!   durability bugs that the checkers must detect.
+//!   durability bugs that the checkers must detect. `history` records the changes and syncs for them.
 //! - `clock`, `entropy`, `task` and `probe` implement the other traits. `generated` switches generated mutants.
 //! - `net` and `pieces` provide in-memory connections, and `converse` tests the contract of a cluster link.
 //!
@@ -32,6 +32,7 @@ mod fault;
 mod file;
 #[doc(hidden)]
 pub mod generated;
+mod history;
 mod host;
 mod image;
 mod inode;
@@ -56,6 +57,7 @@ pub use converse::converse;
 pub use crash::{CrashKind, CrashPoint};
 pub use entropy::SimEntropy;
 pub use fault::{Fault, FaultRates, OpFault, Target};
+pub use history::{DiskAction, DiskEvent};
 pub use host::SimHost;
 pub use knobs::Knobs;
 pub use net::MemNet;

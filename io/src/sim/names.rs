@@ -5,6 +5,7 @@ use std::path::{Component, Path};
 
 use rustix::io::Errno;
 
+use super::history::DiskEvent;
 use super::inode::Inode;
 use super::num::mix;
 
@@ -53,13 +54,20 @@ pub(crate) struct Tree {
     journal: Vec<NameChange>,
     /// How often each path has been created, so that a recreated file gets a different random seed.
     births: BTreeMap<u64, u64>,
+    pub(crate) history: Vec<DiskEvent>,
 }
 
 impl Tree {
     /// Creates a file tree that contains only an empty root directory.
     pub(crate) fn new() -> Self {
         let nodes = BTreeMap::from([(ROOT, Node::Dir(Dir::default()))]);
-        Self { nodes, next: ROOT + 1, journal: Vec::new(), births: BTreeMap::new() }
+        Self {
+            nodes,
+            next: ROOT + 1,
+            journal: Vec::new(),
+            births: BTreeMap::new(),
+            history: Vec::new(),
+        }
     }
 
     pub(crate) fn file(&self, node: NodeId) -> Option<&Inode> {

@@ -10,6 +10,7 @@ use super::clock::world_sleep;
 use super::config::SimConfig;
 use super::crash::CrashKind;
 use super::fault::OpFault;
+use super::history::DiskAction;
 use super::host::HostShared;
 use super::names::NodeId;
 use super::num::{below, mix};
@@ -125,6 +126,14 @@ impl Door {
 
     /// Starts a disk operation and chooses its latency, fault and crash. Never returns if the host has crashed.
     pub(crate) async fn begin(&self, subject: Subject<'_>) -> Plan {
+        let record = |action| self.record(action, subject.path, subject.node);
+        match subject.op {
+            DiskOp::Write => record(DiskAction::Write),
+            DiskOp::Zero | DiskOp::SetLen => record(DiskAction::Truncate),
+            DiskOp::Sync => record(DiskAction::Sync),
+            DiskOp::SyncDir => record(DiskAction::SyncDir),
+            _ => {}
+        }
         let world_ns =
             if self.host.disk().looks_at_time() { self.host.clock.world_ns() } else { 0 };
         let plan = self.host.disk().begin(self.boot, subject, world_ns);
@@ -178,7 +187,7 @@ impl Door {
             if due.is_none() {
                 drop(state);
                 self.trace(plan, result.as_ref().err());
-                return Some(result);
+                return Some(result.inspect_err(|error| self.record_failure(error)));
             }
         }
         if let Some(kind) = due {

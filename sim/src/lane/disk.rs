@@ -15,8 +15,9 @@ use sierradb_io::{Prng, Site};
 use super::{verify, world_sleep};
 use crate::campaign::Tally;
 use crate::config::{DiskSpec, Trouble};
+use crate::oracle::fallbacks::{self, Cause};
 use crate::oracle::ghost::Ghost;
-use crate::oracle::{index_scan, recovery, space};
+use crate::oracle::{index_scan, recovery, space, syncs};
 use crate::violation::{Checked, Violation};
 use crate::watch::Watch;
 use crate::workload::client::Client;
@@ -41,6 +42,9 @@ const SECOND_LOOK_IDS: usize = 50;
 /// Maximum number of attempts to open the store at the end of a simulation. Retries are needed because a fault that was
 /// scheduled earlier may still trigger.
 const LAST_OPENS: u32 = 12;
+
+/// The time in which an idle store finishes its background work.
+const IDLE_TIME: Duration = Duration::from_secs(3);
 
 /// The statistics of one simulation of an embedded store.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -125,7 +129,10 @@ impl<'a> Run<'a> {
         for cycle in 0..self.spec.cycles {
             self.cycle(cycle).await?;
         }
-        self.finish().await
+        self.finish().await?;
+        syncs::check(&self.world.host)?;
+        let causes = [Cause::of(self.spec.trouble), vec![Cause::Restart]].concat();
+        fallbacks::explained(&self.world.host.marks(), &causes)
     }
 
     /// Boots the host, opens the store, and runs the workload until the store crashes or closes.
@@ -336,15 +343,22 @@ impl<'a> Run<'a> {
             let io = watch.listen(&self.world.host.boot());
             let Some(db) = self.open(io, &watch).await? else { continue };
             verify::everything(&self.world, &db, &watch, usize::MAX).await?;
+            world_sleep(IDLE_TIME).await;
             db.close().await;
             self.was_closed = true;
             self.world.host.kill();
             self.boundary()?;
             // Open and verify again: the writes of the first recovery must not change the result of the second.
             if attempt + 1 < LAST_OPENS && self.spec.trouble == Trouble::Crashes {
+                fallbacks::indexed(&self.world.host)?;
+                fallbacks::saved(&self.world.host)?;
+                let marks = self.world.host.marks();
                 let io = watch.listen(&self.world.host.boot());
                 if let Some(db) = self.open(io, &Watch::default()).await? {
                     verify::everything(&self.world, &db, &watch, SECOND_LOOK_IDS).await?;
+                    world_sleep(IDLE_TIME).await;
+                    db.close().await;
+                    fallbacks::reused(&self.world.host, &marks)?;
                 }
                 self.left_out().await?;
             }

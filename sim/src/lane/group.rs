@@ -234,7 +234,8 @@ fn carry_out(spec: &ReplicaSpec, sizes: &Sizes) -> Outcome {
             let book = book.borrow();
             book.violation.clone().map_or(Ok(()), Err)?;
             let logs = Logs::new(machines, DIR, book.holders.clone());
-            check_end(&logs.without(book.outsider), &book)
+            check_end(&logs.without(book.outsider), &book)?;
+            checks::check_disks(machines, &book)
         },
     );
     let mut counts = book.into_inner().counts;

@@ -6,7 +6,7 @@
 //! [`Violation`](crate::violation::Violation) with a signature such as `acked/lost`.
 //!
 //! Invariants:
-//! - Checkers see replies, disk contents and disk operations, but never the store's internal state.
+//! - Checkers see replies, disk contents, disk operations and coverage marks, but never the store's internal state.
 //! - A signature contains nothing specific to one run, because failures are grouped and shrunk by signature.
 //! - For every promise, a deliberate bug shows that one of its checkers can fail.
 
@@ -15,6 +15,7 @@ pub mod atomic;
 pub mod conditions;
 pub mod damage;
 pub mod erased;
+pub mod fallbacks;
 pub mod filter;
 pub mod gapless;
 pub mod ghost;
@@ -37,6 +38,7 @@ pub mod rights;
 pub mod sharing;
 pub mod space;
 pub mod subscription;
+pub mod syncs;
 pub mod times;
 pub mod trimmed;
 pub mod version_lin;

@@ -39,6 +39,7 @@ pub(super) const BUGS: &[Mutant] = &[
     server("ends_read_one_by_one", "a backup reads the ends of the buckets at different times", 20),
     server("moment_not_confirmed", "a cluster backup does not confirm that its snapshot is consistent", 100),
     server("copy_not_synced", "a backup completes before its files are synced", 20),
+    server("restored_state_not_synced", "a restore does not sync the names of its state files", 20),
     server("manifest_before_logs", "a partly restored directory can be opened", 20),
     server("history_kept", "a restored database keeps the identity of the original", 5),
     server("mirror_lengths_not_compared", "a backup does not notice a truncated segment in its mirror", 750),

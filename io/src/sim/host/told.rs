@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use super::super::history::DiskEvent;
 use super::super::probe::TraceLine;
 use super::super::task::TaskCount;
 use super::SimHost;
@@ -47,6 +48,11 @@ impl SimHost {
     /// Returns the number of completed disk operations, over all boots.
     pub fn completions(&self) -> u64 {
         self.shared.disk().completions()
+    }
+
+    /// Returns what processes have done to the current disk since the last call, oldest first.
+    pub fn take_history(&self) -> Vec<DiskEvent> {
+        std::mem::take(&mut self.shared.disk().tree.history)
     }
 
     /// Returns the number of open file handles in the running boot.

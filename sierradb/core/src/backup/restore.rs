@@ -424,5 +424,8 @@ async fn store_state(
     };
     io.remove_if_present(&dir.join(STATE_NAME)).await?;
     Slots::open(io, &dir, state).await?.promise(|_| {}).await?;
+    if mutant!(io, restored_state_not_synced) {
+        return Ok(());
+    }
     Ok(io.disk().sync_dir(&dir).await?)
 }

@@ -12,7 +12,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
-use sierradb_io::{File, Shutdown, site};
+use sierradb_io::{File, Shutdown, mutant, site};
 
 use super::indexes::{Indexes, report};
 use crate::base::knobs::MERGE_SYNC_BYTES;
@@ -45,6 +45,8 @@ pub(super) async fn adopt_runs(indexes: &Indexes, open: &OpenBucket) {
         let Some(segments) = sealed.sources_of(span).and(sealed.segments_of(span)) else {
             continue;
         };
+        let skipped = usize::from(mutant!(bucket.io, sound_run_refused));
+        let segments = segments.get(skipped..).unwrap_or_default();
         let open = || Run::open(bucket.io.disk(), dir, span, segments, indexes.cache.clone());
         let mut opened = open().await;
         for _ in 1..RUN_READ_ATTEMPTS {
@@ -146,6 +148,9 @@ impl Merger<'_> {
     fn failed(&self, sealed: &Sealed, span: Span, error: &MergeError) {
         let Bucket { id, io, .. } = self.bucket;
         io.mark(site!("index.merge_failed"));
+        if matches!(error, MergeError::Input { .. } | MergeError::Output(_)) {
+            io.mark(site!("index.merge_unreadable"));
+        }
         if let MergeError::Input { span, source } = error
             && let Some([input]) = sealed.sources_of(*span)
         {

@@ -126,6 +126,9 @@ impl Pull<'_> {
             // The timeout covers only the wait. Cancelling a read would lose events, because reading advances the
             // positions.
             match time_left(io, wait, plan.received).filter(|_| is_empty && plan.count > 0) {
+                Some(_) if is_search && mutant!(io, filtered_read_polls) => {
+                    io.sleep(std::time::Duration::from_secs(1)).await;
+                }
                 Some(left)
                     if wait_at_most(reader, sources, left).await.map_err(errors::of_read)? => {}
                 _ => return Ok((sources.is_behind(end_of), ahead)),

@@ -13,12 +13,13 @@ use super::cache_equal::{self, Logged};
 use super::fleet::Standing;
 use super::node::Node;
 use super::run::Course;
-use super::{leaks, replicas};
+use super::{leaks, replicas, wake};
 use crate::config::Trouble;
 use crate::disks::DIR;
 use crate::net::WorldNet;
 use crate::oracle::removals::REMOVABLE;
 use crate::oracle::{erased, index_scan, mandates, notes};
+use crate::roles::words;
 use crate::trace::{AUDIT, Actor};
 use crate::violation::{Checked, Violation, require};
 use crate::workload::answer::{self, Awaited};
@@ -154,7 +155,8 @@ async fn read_back(stage: &Stage) -> Checked {
         )?;
     }
     cache_equal::check(stage, &reader.logged).await?;
-    leaks::look(stage).await
+    leaks::look(stage).await?;
+    wake::check(stage).await
 }
 
 /// Describes why a connection attempt failed.
@@ -215,6 +217,15 @@ impl<'a> Reader<'a> {
     pub(super) async fn send(&mut self, commands: &[Command]) -> Checked {
         let requests: Vec<_> = commands.iter().map(Command::to_args).collect();
         self.wire.send(&requests).await.map_err(|error| unread(error.to_string()))
+    }
+
+    pub(super) async fn ask_line(&mut self, line: &str) -> Result<Value, Violation> {
+        self.send_line(line).await?;
+        self.next().await
+    }
+
+    pub(super) async fn send_line(&mut self, line: &str) -> Checked {
+        self.wire.send(&[words(line)]).await.map_err(|error| unread(error.to_string()))
     }
 
     /// Waits for the server's next reply or push message.

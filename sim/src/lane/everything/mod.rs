@@ -14,5 +14,6 @@ mod replicas;
 mod run;
 mod strike;
 mod tap;
+mod wake;
 
 pub use run::{Options, Outcome, Report, run};

@@ -20,9 +20,10 @@ use crate::campaign::Tally;
 use crate::config::Trouble;
 use crate::disks::{DIR, Device, Disks};
 use crate::net::WorldNet;
-use crate::oracle::{recovery, resources};
-use crate::roles::Seat;
+use crate::oracle::fallbacks::{self, Cause};
+use crate::oracle::{recovery, resources, syncs};
 use crate::roles::table::Form;
+use crate::roles::{Role, Seat};
 use crate::spec::{RunSpec, Settings};
 use crate::trace::{Actor, Event, Keep, Trace};
 use crate::violation::{Checked, Violation};
@@ -47,6 +48,9 @@ const ROLES_LIMIT_MS: u64 = 240_000;
 /// Clusters get more, because a server may forward the read to the leader, which contacts its followers.
 const PER_EVENT_MS: u64 = 100;
 const PER_PASSED_ON_EVENT_MS: u64 = 400;
+
+/// How long an idle server may take to write its missing index files.
+const INDEX_LIMIT_MS: u64 = 60_000;
 
 /// How long a server may take to stop.
 const STOP_LIMIT_MS: u64 = 10_000;
@@ -285,7 +289,40 @@ impl Course<'_> {
         self.faults(sim, nodes, &mut nemesis)?;
         self.quiet(sim, nodes, &mut nemesis)?;
         audit::run(self, sim, nodes)?;
-        self.stop(sim, nodes)
+        let until = self.now_ms + INDEX_LIMIT_MS;
+        while let Err(violation) = self.check_members(fallbacks::indexed) {
+            if self.now_ms > until {
+                return Err(violation);
+            }
+            self.step(sim, nodes)?;
+        }
+        self.stop(sim, nodes)?;
+        for node in nodes {
+            syncs::check(&node.host)?;
+            fallbacks::explained(&node.host.marks(), &self.causes(node))?;
+        }
+        if self.spec.settings.trouble != Trouble::Crashes {
+            return Ok(()); // a failed save is not repeated until the log grows
+        }
+        self.check_members(fallbacks::saved)
+    }
+
+    /// Checks the disk of each cluster member, unless faults may have destroyed data.
+    fn check_members(&self, check: fn(&SimHost) -> Checked) -> Checked {
+        let Stage { fleet, world, .. } = &*self.stage;
+        let members = fleet.with_standing(Standing::Member).into_iter();
+        members.filter(|_| world.is_whole()).try_for_each(|it| check(&fleet.machine(it).host))
+    }
+
+    /// Returns what can explain a fallback on `node`.
+    fn causes(&self, node: &Node) -> Vec<Cause> {
+        let has_restarted = node.host.boots() > 1 || node.machine().disk_changes.get() > 0;
+        let has_find = self.spec.roles.iter().any(|it| matches!(it, Role::Find(_)));
+        let mut causes = Cause::of(self.spec.settings.trouble);
+        causes.extend(has_restarted.then_some(Cause::Restart));
+        causes.extend((has_restarted && has_find).then_some(Cause::BadSecondary));
+        causes.extend(self.spec.has_removals().then_some(Cause::Removal));
+        causes
     }
 
     /// Runs the fault injection phase.

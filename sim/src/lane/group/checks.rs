@@ -3,9 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use sierradb_io::Site;
+use sierradb_io::sim::SimHost;
 
 use super::Book;
+use crate::oracle::fallbacks::{self, Cause};
 use crate::oracle::quorum::{Logs, Stored};
+use crate::oracle::syncs;
 use crate::violation::{Checked, require};
 
 /// Checks that the code paths that handle data loss are reached only when loss was injected, and that wiped or stale
@@ -27,6 +30,18 @@ pub(super) fn check_marks(
     let is_rotten = ["rotten", "emptied", "restored"].iter().any(|it| counts.contains_key(it));
     require(is_rotten || hits("replica.damage_cleared") == 0, "recovery", "false-damage", || {
         "a replica was repaired although no disk had lost data".to_owned()
+    })
+}
+
+/// Checks the syncs and the fallbacks of each machine.
+pub(super) fn check_disks(machines: &[SimHost], book: &Book) -> Checked {
+    let losses = ["rotten", "unread rot", "emptied", "restored", "votes lost"];
+    let has_loss = losses.iter().any(|it| book.counts.contains_key(it));
+    machines.iter().try_for_each(|machine| {
+        syncs::check_unfinished(machine)?;
+        let has_failed = machine.faults_struck().keys().any(|it| !["slow", "stall"].contains(it));
+        let cause = if has_loss || has_failed { Cause::BadDisk } else { Cause::Restart };
+        fallbacks::explained(&machine.marks(), &[cause])
     })
 }
 

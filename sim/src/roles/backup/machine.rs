@@ -8,6 +8,7 @@ use sierradb_io::sim::{CrashKind, CrashPoint, Fault, OpFault, SimHost, Target};
 use sierradb_io::{DiskOp, Fut, Io, Prng, Probe, Site};
 
 use super::console::{Capture, Output};
+use crate::oracle::syncs;
 use crate::roles::Seat;
 use crate::roles::files::View;
 use crate::violation::Violation;
@@ -141,6 +142,7 @@ pub(super) async fn run(
     tool: impl AsyncFnOnce(&Io, &Capture) -> std::io::Result<u8>,
 ) -> Result<Run, Violation> {
     let Conditions { mishap, operations, reread_bytes, patience_ms } = conditions;
+    syncs::check_unfinished(&seat.host)?;
     let (host, io) = (&seat.host, seat.boot(&seat.host));
     let io = io.clone().with_probe(Arc::new(Knobs { io, reread_bytes }));
     let faults = host.faults_struck();
@@ -157,6 +159,10 @@ pub(super) async fn run(
     let struck = if host.faults_struck() == faults { Mishap::None } else { mishap };
     if output.code.is_some() {
         output.check_stderr()?;
+    }
+    match output.code {
+        Some(0) => syncs::check(host)?,
+        _ => syncs::check_unfinished(host)?,
     }
     Ok(Run { output, struck })
 }

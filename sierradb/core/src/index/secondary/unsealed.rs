@@ -69,6 +69,7 @@ pub(crate) async fn load(
     let last = read_frame(segment.raw.as_ref(), last_frame_offset).await.ok()?;
     let (end_offset, chain) = (last.end_offset(), last.header.header_crc);
     let identity = Identity::up_to(LogPosition { last_frame_offset, end_offset, chain }, seed);
+    let used_len = used_len - u64::from(mutant!(io, saved_index_refused));
     if identity != file.footer.identity || end_offset > used_len {
         return None;
     }

@@ -155,6 +155,7 @@ impl Replay<'_> {
         }
         let (bucket, segment) = (self.bucket_id, candidate.number);
         if let Err(error) = &opened {
+            self.io.mark(site!("recovery.index_refused"));
             let error = error as &dyn Error;
             tracing::warn!(
                 bucket,

@@ -1,0 +1,163 @@
+//! The checker `wake`: on an idle system, one append promptly wakes the clients that wait for it on any node.
+//!
+//! During the workload, the next append or a timer hides a lost wake-up. Here nothing else happens. Only one kind of
+//! request waits at a time, because one kind could wake another.
+
+use sierradb_io::Prng;
+use sierradb_protocol::Value;
+use sierradb_protocol::command::Command;
+
+use super::audit::Reader;
+use crate::roles::Role;
+use crate::trace::AUDIT;
+use crate::violation::{Checked, Violation};
+use crate::workload::answer;
+use crate::workload::ask::single_append;
+use crate::workload::plan::{EventPlan, Expect};
+use crate::workload::stage::{Stage, now_ms, sleep_ms};
+
+/// The requests that wait for an event. `$filter` is empty half of the time.
+const REQUESTS: [&str; 14] = [
+    "EREAD STREAMS $stream PARTITION_KEY $key FROM $version BLOCK $ms",
+    "EREAD STREAMS none $stream PARTITION_KEY $key FROM MAP $stream=$version BLOCK $ms",
+    "EREAD PARTITIONS $partition FROM $sequence$filter BLOCK $ms",
+    "EREAD PARTITIONS * FROM MAP $partition=$sequence$filter BLOCK $ms",
+    "EREAD PARTITION_KEY $key FROM $sequence$filter BLOCK $ms",
+    "EALL $cursor$filter BLOCK $ms",
+    "EALL $cursor ORDERED$filter BLOCK $ms",
+    "EGROUP READ $group worker BLOCK $ms",
+    "ESUB $stream PARTITION_KEY $key FROM LATEST",
+    "ESUB none $stream PARTITION_KEY $key FROM LATEST WINDOW 1",
+    "EPSUB $partition FROM LATEST$filter",
+    "EPSUB * FROM LATEST$filter",
+    "SUBSCRIBE es:partition:$partition",
+    "PSUBSCRIBE es:stream:*",
+];
+
+/// How many of [`REQUESTS`] a run draws.
+const ROUNDS: u32 = 3;
+
+/// How often in a row a request must be late or fail. A change of leader can delay a single attempt.
+const ATTEMPTS: u32 = 3;
+
+/// The number of the first append. The audit's other appends have lower numbers.
+const FIRST_STEP: u32 = 1 << 16;
+
+/// The time allowed from the acknowledgement to the delivery. Most timers of the server take a second.
+const PROMPT_MS: u64 = 400;
+
+pub(super) async fn check(stage: &Stage) -> Checked {
+    let spec = &stage.fleet.spec;
+    let mut draw = Prng::new(spec.seed ^ 0x7761_6b65);
+    // These requests would enable a feature that the run does not use.
+    let has_order = spec.roles.iter().any(|it| matches!(it, Role::Order(_)));
+    let mut requests = REQUESTS.to_vec();
+    requests.retain(|it| {
+        (has_order || !it.contains("ORDERED")) && (spec.has_groups() || !it.contains("$group"))
+    });
+    'rounds: for round in 0..ROUNDS {
+        let (request, seed) = (draw.pick(&requests).copied().unwrap_or_default(), draw.next_u64());
+        let mut problems = Vec::new();
+        for step in (0..ATTEMPTS).map(|it| FIRST_STEP + round * ATTEMPTS + it) {
+            let Some(problem) = attempt(stage, request, seed, step).await? else {
+                continue 'rounds;
+            };
+            stage.count("wake: repeated");
+            problems.push(problem);
+        }
+        return Err(Violation::new("wake", "late", problems.join("; ")));
+    }
+    Ok(())
+}
+
+/// Lets clients wait with `request`, and appends an event. Returns a description if they did not get it promptly.
+async fn attempt(
+    stage: &Stage,
+    request: &str,
+    seed: u64,
+    step: u32,
+) -> Result<Option<String>, Violation> {
+    let (world, mut draw) = (&stage.world, Prng::new(seed));
+    let [machine, other] = [0; 2].map(|_| stage.fleet.member(draw.next_u64()));
+    let key = u32::try_from(draw.below(64)).unwrap_or(0);
+    let place = world.places.stream_at(key, 0);
+    let mut writer = connect(stage, other).await?;
+    let filter = if draw.chance(1, 2) { format!(" PREFIX {}", place.1) } else { String::new() };
+    let (group, is_group) = (format!("wake-{step}"), request.contains("$group"));
+    if is_group {
+        let created =
+            writer.ask_line(&format!("EGROUP CREATE {group} FROM LATEST{filter}")).await?;
+        if matches!(created, Value::Error { .. }) {
+            return Ok(None); // the role `groups` judges whether groups must be available
+        }
+    }
+    let cursor =
+        if request.contains("$cursor") { last_cursor(&mut writer).await? } else { String::new() };
+    let line = request
+        .replace("$key", &world.places.home_at(key).key.to_string())
+        .replace("$partition", &place.0.to_string())
+        .replace("$version", &world.ledger.borrow().version_floor(&place).to_string())
+        .replace("$sequence", &world.ledger.borrow().sequence_floor(place.0).to_string())
+        .replace("$ms", if draw.chance(1, 2) { "0" } else { "60000" })
+        .replace("$group", &group)
+        .replace("$cursor", &cursor)
+        .replace("$filter", &filter)
+        .replace("$stream", &place.1);
+    let mut waiters = Vec::new();
+    for _ in 0..if is_group { 1 } else { draw.between(1, 2) } {
+        let mut waiter = connect(stage, machine).await?;
+        waiter.send_line(&line).await?;
+        if !request.contains("BLOCK") {
+            waiter.next().await?;
+        }
+        waiters.push(waiter);
+    }
+    sleep_ms(draw.between(0, 300)).await;
+
+    let plan = EventPlan { stream: 0, expect: Expect::Any, len: 10 };
+    let (command, awaited) = single_append(world, usize::from(AUDIT), step, key, plan)?;
+    let Command::EAppend(append) = &command else { return Ok(None) };
+    let id = append.event.event_id.unwrap_or_default().to_string();
+    let reply = writer.ask(command).await?;
+    answer::take(stage, usize::from(AUDIT), awaited, &reply)?;
+    if matches!(reply, Value::Error { .. }) {
+        return Ok(None);
+    }
+    let (acked_ms, what) = (now_ms(), format!("{line} on n{}", machine + 1));
+    for waiter in &mut waiters {
+        loop {
+            let lost =
+                |it: Violation| Violation::new("wake", "lost", format!("{what}: {}", it.detail));
+            let value = format!("{:?}", waiter.next().await.map_err(lost)?);
+            if value.contains(&id) || value.contains("did not confirm") && stage.fleet.has_changed()
+            {
+                break; // a feature cannot be enabled while a dead node is a member
+            }
+            if request.contains("BLOCK") {
+                return Ok(Some(format!("{what} got {value:.300}")));
+            }
+        }
+    }
+    let waited_ms = now_ms() - acked_ms;
+    tracing::debug!("{what} took {waited_ms} ms");
+    Ok((waited_ms > PROMPT_MS).then(|| format!("{what} took {waited_ms} ms")))
+}
+
+async fn connect(stage: &Stage, machine: usize) -> Result<Reader<'_>, Violation> {
+    let mut client = Reader::connect_to(stage, machine).await?;
+    client.ask_line("HELLO 3").await?;
+    Ok(client)
+}
+
+/// Returns the cursor of `EALL` that follows all events.
+async fn last_cursor(client: &mut Reader<'_>) -> Result<String, Violation> {
+    let mut cursor = "0".to_owned();
+    while let Value::Map(page) = client.ask_line(&format!("EALL {cursor} NAME none")).await? {
+        let field = |name| page.iter().find(|it| it.0.text() == Ok(name)).map(|it| &it.1);
+        field("cursor").and_then(|it| it.text().ok()).unwrap_or_default().clone_into(&mut cursor);
+        if field("has_more") != Some(&Value::Boolean(true)) {
+            break;
+        }
+    }
+    Ok(cursor)
+}

@@ -1,0 +1,152 @@
+//! The checker `fallbacks`: the store rebuilds, rescans or repairs something only if a fault explains it.
+//!
+//! A fallback hides the bug that made it necessary. If an index is written or validated wrongly, all replies stay
+//! correct, and only the coverage mark of the fallback or a missing file shows the bug.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use sierradb_io::Site;
+use sierradb_io::sim::SimHost;
+
+use crate::config::Trouble;
+use crate::disks::DIR;
+use crate::violation::{Checked, require};
+
+/// The length of a segment's header, which the first frame follows.
+const HEADER_BYTES: u64 = 4_096;
+
+/// The offset of the event count in a frame.
+const EVENT_COUNT_OFFSET: u64 = 22;
+
+/// The offset of the first delta in a checkpoint.
+const FIRST_DELTA_OFFSET: u64 = 8_192;
+
+/// Something that can make a fallback necessary.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Cause {
+    /// A process was stopped at an arbitrary moment.
+    Restart,
+    /// Events were erased or trimmed.
+    Removal,
+    /// The disk was full.
+    FullDisk,
+    /// Secondary indexes were corrupted or deleted.
+    BadSecondary,
+    /// Other indexes or checkpoints were corrupted or deleted.
+    BadIndex,
+    /// Disk operations failed, or a log was corrupted. This explains every fallback.
+    BadDisk,
+}
+
+/// The coverage marks of fallbacks, and what explains them apart from [`Cause::BadDisk`].
+#[rustfmt::skip]
+const FALLBACKS: [(&[Cause], &[&str]); 7] = [
+    (&[], &[
+        "recovery.damage", "recovery.both_slots_bad", "recovery.removals_discarded", "recovery.unreadable_space_renewed",
+        "scrub.damage_found", "damage.sound_again", "segment.sealed_around_damage", "segment.seal_hopeless",
+        "segment.seal_sync_failed", "space.sync_failed", "space.prepare_failed", "log.mended", "replica.damage_cleared",
+        "replica.diverged", "replica.disk_failed",
+    ]),
+    (&[Cause::BadIndex], &[
+        "recovery.index_refused", "recovery.checkpoint_beyond_log", "index.rebuilt_while_serving", "index.run_refused",
+        "index.run_dropped", "index.merge_unreadable",
+    ]),
+    (&[Cause::BadSecondary], &["secondary.stale", "secondary.corrupt"]),
+    (&[Cause::BadSecondary, Cause::FullDisk], &["secondary.build_failed"]),
+    (&[Cause::FullDisk], &["compaction.failed", "redaction.failed"]),
+    (&[Cause::Restart], &["recovery.index_rebuilt"]),
+    (&[Cause::Restart, Cause::Removal, Cause::FullDisk], &["secondary.rebuilt"]),
+];
+
+impl Cause {
+    /// Returns what a class of disk faults explains.
+    pub fn of(trouble: Trouble) -> Vec<Self> {
+        match trouble {
+            Trouble::Crashes => Vec::new(),
+            Trouble::Derived => vec![Self::BadIndex, Self::BadSecondary],
+            Trouble::Full => vec![Self::FullDisk],
+            Trouble::Errors | Trouble::Rot | Trouble::Garbage | Trouble::Lying => {
+                vec![Self::BadDisk]
+            }
+        }
+    }
+}
+
+/// Checks the coverage marks that were reached.
+///
+/// # Errors
+/// Fails if one belongs to a fallback that none of `causes` explains.
+pub fn explained(marks: &BTreeMap<Site, u64>, causes: &[Cause]) -> Checked {
+    let unexplained = FALLBACKS.iter().filter(|(excuses, _)| {
+        !causes.iter().any(|it| *it == Cause::BadDisk || excuses.contains(it))
+    });
+    unexplained.flat_map(|(_, names)| *names).try_for_each(|name| {
+        require(!marks.contains_key(&Site::new(name)), "fallbacks", name, || {
+            format!("the store took this fallback, which {causes:?} cannot explain")
+        })
+    })
+}
+
+/// Checks a healthy store that has had time for its background work.
+///
+/// # Errors
+/// Fails if a full segment lacks one of its index files.
+pub fn indexed(host: &SimHost) -> Checked {
+    let logs = logs(host);
+    let full = logs.iter().flat_map(|log| log.iter().rev().skip(1));
+    full.flat_map(|it| ["idx", "sdx"].map(|kind| it.with_extension(kind)))
+        .try_for_each(|path| require_file(host, &path, 0))
+}
+
+/// Checks a healthy store that was idle and has been closed.
+///
+/// # Errors
+/// Fails if the next startup would have to scan an active segment that begins with an event.
+pub fn saved(host: &SimHost) -> Checked {
+    let has_events = |path: &&PathBuf| is_nonzero(host, path, HEADER_BYTES + EVENT_COUNT_OFFSET);
+    logs(host).iter().filter_map(|log| log.last()).filter(has_events).try_for_each(|active| {
+        require_file(host, &active.with_extension("ckp"), FIRST_DELTA_OFFSET)?;
+        require_file(host, &active.with_file_name("unsealed.sdx"), 0)
+    })
+}
+
+/// Checks a boot without appends that followed an orderly close. `before` holds the marks from before that boot.
+///
+/// # Errors
+/// Fails if the store has written a derived file again, which shows that it did not use the saved one.
+pub fn reused(host: &SimHost, before: &BTreeMap<Site, u64>) -> Checked {
+    let marks = host.marks();
+    let writes = ["secondary.saved", "secondary.rebuilt", "checkpoint.extended", "segment.sealed"];
+    writes.map(Site::new).iter().try_for_each(|site| {
+        require(marks.get(site) == before.get(site), "fallbacks", "written-again", || {
+            format!("an unchanged store reached {site} after a restart")
+        })
+    })
+}
+
+/// Returns the paths of the segments that hold frames, for each bucket and in order.
+fn logs(host: &SimHost) -> Vec<Vec<PathBuf>> {
+    let buckets = Path::new(DIR).join("buckets");
+    let is_used = |path: &PathBuf| {
+        path.extension().is_some_and(|it| it == "seg")
+            && path.ancestors().nth(2) == Some(&buckets)
+            && is_nonzero(host, path, HEADER_BYTES)
+    };
+    let used: Vec<_> = host.files().into_iter().map(|(path, _)| path).filter(is_used).collect();
+    used.chunk_by(|one, next| one.parent() == next.parent()).map(<[_]>::to_vec).collect()
+}
+
+fn is_nonzero(host: &SimHost, path: &Path, offset: u64) -> bool {
+    let mut bytes = [0; 2];
+    host.read_current(path, offset, &mut bytes).is_some() && bytes != [0; 2]
+}
+
+fn require_file(host: &SimHost, path: &Path, empty_len: u64) -> Checked {
+    require(
+        host.read_durable(path, 0, &mut []) > Some(empty_len),
+        "fallbacks",
+        "not-written",
+        || format!("{} is missing or empty on machine {}", path.display(), host.config().host),
+    )
+}
