@@ -2,10 +2,11 @@
 
 use std::fmt;
 use std::net::SocketAddr;
+use std::sync::Arc;
 
 use tokio::io::{AsyncRead, AsyncWrite};
 
-use crate::Fut;
+use crate::{ClusterLink, Fut};
 
 /// Future of a network operation.
 pub type NetFut<'a, T> = Fut<'a, Result<T, NetError>>;
@@ -29,6 +30,12 @@ pub trait Net: Send + Sync {
 
     /// Resolves a host name to at least one address, in the resolver's order.
     fn resolve<'a>(&'a self, host: &'a str, port: u16) -> NetFut<'a, Vec<SocketAddr>>;
+
+    /// Lets the simulator lose single messages of a cluster link that runs on this network.
+    #[doc(hidden)]
+    fn wrap_link(&self, link: Arc<dyn ClusterLink>) -> Arc<dyn ClusterLink> {
+        link
+    }
 }
 
 /// A listening socket.

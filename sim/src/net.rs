@@ -8,10 +8,12 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
+use bytes::Bytes;
 use sierradb_io::sim::Pieces;
-use sierradb_io::{Listener, Net, NetError, NetErrorKind, NetFut, Prng, Stream};
+use sierradb_io::{ClusterLink, Listener, Net, NetError, NetErrorKind, NetFut, Prng, Stream};
 use turmoil::net::{TcpListener, TcpStream};
 
+use crate::link::filter::{Filtered, Losses};
 use crate::workload::session::PORT;
 
 /// A connection between two hosts.
@@ -25,18 +27,31 @@ pub struct WorldNet {
     streams: AtomicU64,
     /// Set once the client port accepts connections.
     is_serving: Arc<AtomicBool>,
+    losses: Arc<Losses>,
 }
 
 impl WorldNet {
     /// Creates a network whose sockets read at most `chunk_bytes` at once. Zero means no limit.
     pub fn new(seed: u64, chunk_bytes: u32) -> Self {
-        Self { seed, chunk_bytes, streams: AtomicU64::new(0), is_serving: Arc::default() }
+        Self {
+            seed,
+            chunk_bytes,
+            streams: AtomicU64::new(0),
+            is_serving: Arc::default(),
+            losses: Arc::default(),
+        }
     }
 
     /// Makes the network set `is_serving` once the client port accepts connections.
     #[must_use]
     pub fn reporting_to(self, is_serving: Arc<AtomicBool>) -> Self {
         Self { is_serving, ..self }
+    }
+
+    /// Makes the cluster link on this network lose the messages that `losses` selects.
+    #[must_use]
+    pub fn losing(self, losses: Arc<Losses>) -> Self {
+        Self { losses, ..self }
     }
 
     fn wrap(&self, stream: TcpStream) -> io::Result<WorldStream> {
@@ -75,6 +90,12 @@ fn net_error(op: &'static str, addr: &str, error: &io::Error) -> NetError {
 }
 
 impl Net for WorldNet {
+    fn wrap_link(&self, link: Arc<dyn ClusterLink>) -> Arc<dyn ClusterLink> {
+        let losses = Arc::clone(&self.losses);
+        let filter = move |_, class, body: Bytes| (!losses.takes(class, &body)).then_some(body);
+        Arc::new(Filtered { link, filter })
+    }
+
     fn bind(&self, addr: SocketAddr) -> NetFut<'_, Box<dyn Listener>> {
         Box::pin(async move {
             // turmoil binds only to the unspecified address.

@@ -48,6 +48,20 @@ pub enum Fault {
     Free,
     /// No operation completes for this long.
     Stall(Duration),
+    /// No operation on the files below `dir` completes for `duration`.
+    StallDir {
+        /// The directory whose files stall.
+        dir: PathBuf,
+        /// The duration of the stall.
+        duration: Duration,
+    },
+    /// A fault that is injected when the code reaches an `Io::mark` site.
+    AtMark {
+        /// Selects one eighth of all sites.
+        group: u8,
+        /// The fault to inject.
+        fault: Box<Self>,
+    },
     /// For `duration`, disk operations take `factor` times as long, and at least `factor` milliseconds.
     Slow {
         /// The latency multiplier.

@@ -72,8 +72,13 @@ impl HostShared {
         }
     }
 
-    /// Records that the code reached the `Io::mark` site `name`, and crashes the host if a crash is scheduled there.
+    /// Records that the code reached the `Io::mark` site `name`, and triggers the faults and the crash that wait for it.
     pub(crate) fn crash_if_marked(&self, name: &str) {
+        let faults = self.disk().faults_due_at_mark(name);
+        for fault in faults {
+            let now_ns = self.clock.world_ns();
+            self.disk().inject(fault, now_ns);
+        }
         let due = self.disk().crash_due_at_mark(name);
         if let Some(kind) = due {
             self.crash(kind);
@@ -278,6 +283,14 @@ impl SimHost {
         if let Some(gate) = gate {
             gate.resume();
         }
+    }
+
+    /// Suspends one task until `duration` from now, while all others keep running. `role` selects one of the roles that
+    /// have ever had a task, modulo their number. After `polls` more polls of that role's tasks, the next one to be polled
+    /// is suspended, so it can be a short-lived task, or one in the middle of its work.
+    pub fn stall_task(&self, role: usize, polls: u64, duration: Duration) {
+        let until = self.world_time() + duration;
+        self.shared.tasks().arm_stall(role, polls, until);
     }
 
     /// Returns the number of boots so far.

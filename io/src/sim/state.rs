@@ -31,11 +31,14 @@ pub(crate) struct DiskState {
     locks: BTreeSet<NodeId>,
     armed_crashes: Vec<ArmedCrash>,
     faults: Vec<ArmedFault>,
+    /// The faults that wait for a mark, each with its group of marks.
+    at_marks: Vec<(u8, Fault)>,
     struck: BTreeMap<&'static str, u64>,
     yield_one_in: u32,
     filled_bytes: u64,
     full: bool,
-    stalled_until_ns: u64,
+    /// When the stall of each directory ends. The empty path stands for the whole disk.
+    stalled_until_ns: BTreeMap<PathBuf, u64>,
     slow_until_ns: u64,
     slow_factor: u32,
 }
@@ -55,11 +58,12 @@ impl DiskState {
             locks: BTreeSet::new(),
             armed_crashes: Vec::new(),
             faults: Vec::new(),
+            at_marks: Vec::new(),
             struck: BTreeMap::new(),
             yield_one_in: yields.one_in(key),
             filled_bytes: 0,
             full: false,
-            stalled_until_ns: 0,
+            stalled_until_ns: BTreeMap::new(),
             slow_until_ns: 0,
             slow_factor: 1,
             config,
@@ -104,7 +108,7 @@ impl DiskState {
 
     /// Returns whether a stall or slowdown was injected, so that operations need the current time.
     pub(crate) fn looks_at_time(&self) -> bool {
-        self.stalled_until_ns > 0 || self.slow_until_ns > 0
+        !self.stalled_until_ns.is_empty() || self.slow_until_ns > 0
     }
 
     /// Chooses the latency, fault and crash for an operation. Returns `None` if its boot has ended.
@@ -114,7 +118,9 @@ impl DiskState {
         }
         let key = self.draw_key(subject);
         let fault = self.fault_for(subject, key);
-        let mut stalled = Duration::from_nanos(self.stalled_until_ns.saturating_sub(now_ns));
+        let stalls = self.stalled_until_ns.iter().filter(|(dir, _)| subject.path.starts_with(dir));
+        let until_ns = stalls.map(|(_, until_ns)| *until_ns).max().unwrap_or(0);
+        let mut stalled = Duration::from_nanos(until_ns.saturating_sub(now_ns));
         if let Some(OpFault::Stall(duration)) = fault {
             stalled = stalled.max(duration);
         }
@@ -158,8 +164,8 @@ impl DiskState {
         fault
     }
 
-    /// Injects `fault`. `Fault::On` is deferred until a matching operation runs, and all other faults apply
-    /// immediately.
+    /// Injects `fault`. `Fault::On` is deferred until a matching operation runs, and `Fault::AtMark` until its mark is
+    /// reached. All other faults apply immediately.
     pub(crate) fn inject(&mut self, fault: Fault, now_ns: u64) {
         let until = |duration: Duration| {
             now_ns + u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX / 2)
@@ -169,6 +175,7 @@ impl DiskState {
                 self.faults.push(ArmedFault { op, target, after, fault });
                 return;
             }
+            Fault::AtMark { group, fault } => return self.at_marks.push((group, *fault)),
             Fault::BitRot { path, offset, bits } => {
                 self.rot(&path, offset, bits);
                 "bit-rot"
@@ -190,7 +197,11 @@ impl DiskState {
                 "free"
             }
             Fault::Stall(duration) => {
-                self.stalled_until_ns = self.stalled_until_ns.max(until(duration));
+                return self.inject(Fault::StallDir { dir: PathBuf::new(), duration }, now_ns);
+            }
+            Fault::StallDir { dir, duration } => {
+                let until_ns = self.stalled_until_ns.entry(dir).or_default();
+                *until_ns = until(duration).max(*until_ns);
                 "stall"
             }
             Fault::Slow { factor, duration } => {
@@ -270,12 +281,18 @@ impl DiskState {
         self.crash_due(|point| point.syncs_left(subject.path))
     }
 
+    /// Removes and returns the faults that wait for the `Io::mark` site `name`.
+    pub(crate) fn faults_due_at_mark(&mut self, name: &str) -> Vec<Fault> {
+        let due = self.at_marks.extract_if(.., |(group, _)| is_in_group(name, *group));
+        due.map(|(_, fault)| fault).collect()
+    }
+
     /// Records that the code reached the `Io::mark` site `name`, and returns the scheduled crash that this triggers, if
     /// any.
     pub(crate) fn crash_due_at_mark(&mut self, name: &str) -> Option<CrashKind> {
         for ArmedCrash { point, .. } in &mut self.armed_crashes {
             if let CrashPoint::AfterMark { group, nth, operation } = point
-                && name.bytes().fold(*group, u8::wrapping_add).is_multiple_of(8)
+                && is_in_group(name, *group)
             {
                 *nth = nth.saturating_sub(1);
                 if *nth == 0 {
@@ -315,7 +332,9 @@ impl DiskState {
         self.armed_crashes.clear();
         self.faults.clear();
         (self.filled_bytes, self.full) = (0, false);
-        (self.stalled_until_ns, self.slow_until_ns) = (0, 0);
+        self.at_marks.clear();
+        self.stalled_until_ns.clear();
+        self.slow_until_ns = 0;
     }
 
     /// Returns the time and kind of the earliest scheduled `CrashPoint::Time` crash.
@@ -392,6 +411,10 @@ impl DiskState {
 
 /// A disk with at least this capacity is treated as unlimited, which skips space accounting.
 const UNLIMITED: u64 = 1 << 40;
+
+fn is_in_group(mark: &str, group: u8) -> bool {
+    mark.bytes().fold(group, u8::wrapping_add).is_multiple_of(8)
+}
 
 /// Flips up to `bits` random bits in the sector at `offset`.
 pub(crate) fn rot_sector(file: &mut Inode, offset: u64, len: u64, key: u64, bits: u32) {

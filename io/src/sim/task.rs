@@ -45,6 +45,8 @@ pub(crate) struct TaskTable {
     live: BTreeMap<u64, AbortHandle>,
     /// The tasks' futures, if the host has one runtime per boot; see [`TaskTable::take_bodies`].
     bodies: BTreeMap<u64, Body>,
+    /// The pending stall of each role: the number of polls before it begins, and the time at which it ends.
+    stalls: BTreeMap<&'static str, (u64, Duration)>,
     next: u64,
 }
 
@@ -67,6 +69,22 @@ impl Body {
 impl TaskTable {
     pub(crate) fn counts(&self) -> BTreeMap<&'static str, TaskCount> {
         self.counts.clone()
+    }
+
+    pub(crate) fn arm_stall(&mut self, role: usize, polls: u64, until: Duration) {
+        if let Some(role) = self.counts.keys().nth(role % self.counts.len().max(1)) {
+            self.stalls.insert(role, (polls, until));
+        }
+    }
+
+    /// Counts a poll of a task of `role`, and returns the end of the stall that it triggers, if any.
+    fn stall_due(&mut self, role: &str) -> Option<Duration> {
+        let (polls, _) = self.stalls.get_mut(role)?;
+        if *polls > 0 {
+            *polls -= 1;
+            return None;
+        }
+        self.stalls.remove(role).map(|(_, until)| until)
     }
 
     /// Takes the futures of all unfinished tasks, in the order in which they started. The caller drops them, because a
@@ -255,6 +273,15 @@ struct Gated {
 impl Gated {
     /// Returns whether this poll is skipped because of an injected stall or yield.
     fn steps_back(&mut self, cx: &mut Context<'_>) -> bool {
+        let End { host, name, .. } = &self.end;
+        let due = host.tasks().stall_due(name.role);
+        if let Some(until) = due
+            && let now_ns = host.clock.world_ns()
+            && let Some(left) = until.checked_sub(Duration::from_nanos(now_ns))
+        {
+            host.probe.record(now_ns / 1_000, "task.stalled", &[(name.role, name.key)]);
+            self.stall = Some(Box::pin(world_sleep(left)));
+        }
         if self.stall.is_none()
             && self.stall_one_in > 1
             && self.draw.chance(1, u64::from(self.stall_one_in))

@@ -1,4 +1,4 @@
-//! Entry points to the codecs for fuzzers. Not part of the stable API.
+//! Entry points to the codecs for fuzzers and the simulator. Not part of the stable API.
 
 mod record;
 
@@ -43,6 +43,12 @@ pub fn decode_request(body: &[u8]) -> bool {
         }
         _ => true,
     }
+}
+
+/// Rewrites a greeting as release 0.5.0 sends it. Returns `None` for any other message.
+pub fn greeting_of_protocol_0(body: &Bytes) -> Option<Bytes> {
+    let Content::Greeting(greeting) = Envelope::decode(body).ok()?.content else { return None };
+    Some(greeting.without_extras().encode())
 }
 
 fn is_parcel(bytes: Bytes) -> bool {

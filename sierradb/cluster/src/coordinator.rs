@@ -11,7 +11,7 @@ use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use sierradb::Feature;
-use sierradb_io::{Fut, NodeId};
+use sierradb_io::{Fut, NodeId, mutant, site};
 
 use crate::limits::{CALL_TIMEOUT, PREPARE_TRANSFER_TIMEOUT};
 use crate::membership::features::EnableError;
@@ -48,6 +48,7 @@ impl Node {
     pub async fn confirm_leading(&self, bucket_id: u16, term: u64) -> bool {
         let Some(handle) = self.shared.replicas.active(bucket_id) else { return false };
         let is_confirmed = self.shared.io.timeout(CALL_TIMEOUT, handle.committed()).await;
+        self.shared.io.chaos(site!("leader.confirmed")).await;
         is_confirmed == Some(true) && handle.status().planning == Some(term)
     }
 
@@ -99,7 +100,8 @@ impl Node {
     /// request may still have been executed.
     pub async fn ask_coordinator(&self, peer: NodeId, request: Bytes) -> Option<Bytes> {
         let asked = self.shared.calls.ask(peer, Content::Coordinate(request)).ok()?;
-        match self.shared.io.timeout(CALL_TIMEOUT, asked).await?.ok()? {
+        let factor = if mutant!(self.shared.io, call_without_timeout) { 1_000 } else { 1 };
+        match self.shared.io.timeout(factor * CALL_TIMEOUT, asked).await?.ok()? {
             Content::Coordinated(reply) => reply,
             _ => None,
         }

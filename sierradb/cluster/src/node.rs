@@ -273,7 +273,9 @@ impl Shared {
     /// Returns whether a peer's release supports filtered reads and conditional appends, or `None` if the peer is not
     /// currently trusted.
     pub(crate) fn knows_filters(&self, peer: NodeId) -> Option<bool> {
-        self.greetings().get(&peer).map(|greeting| greeting.protocol() >= 1)
+        self.greetings()
+            .get(&peer)
+            .map(|greeting| greeting.protocol() >= 1 || mutant!(self.io, old_peer_gets_filters))
     }
 
     pub(crate) fn layout(&self) -> Arc<Layout> {
@@ -422,6 +424,7 @@ impl Shared {
     ) {
         let io = self.io.clone();
         let body = async move {
+            io.chaos(site!("call.received")).await;
             if io.timeout(CALL_TIMEOUT, task).await.is_none() {
                 io.mark(site!("cluster.answer_too_late"));
             }

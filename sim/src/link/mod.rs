@@ -1,3 +1,4 @@
 //! Simulated links between nodes.
 
+pub mod filter;
 pub mod queue;

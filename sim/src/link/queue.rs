@@ -23,7 +23,7 @@ const QUEUE_FRAMES: usize = 1_000;
 const FRAME_BYTES: usize = 16 << 20;
 
 /// A Raft frame longer than this is assumed to carry log entries. Heartbeats, votes and their replies are shorter.
-const ENTRIES_BYTES: usize = 128;
+pub const ENTRIES_BYTES: usize = 128;
 
 /// Bounds of the delay until a node detects a connect or disconnect, in microseconds: `(minimum, possible maximums)`.
 /// Each simulation picks one of the maximums at random.

@@ -24,10 +24,13 @@ pub enum Act {
     /// Binds node number `PARTS` to the current leader, and `PARTS + 1` onwards to the following nodes in ring order,
     /// so that later faults can target them. Only in the replication and membership simulations.
     Cast,
-    /// An operator transfers leadership to a node. Only in the replication and membership simulations.
+    /// An operator transfers leadership to a node.
     HandOver {
         /// The new leader.
         node: u8,
+        /// The bucket, modulo the bucket count. The replication and membership simulations always use bucket 0.
+        #[serde(default)]
+        bucket: u16,
     },
     /// The process is killed, and restarts after `down_ms`. Unsynced writes survive.
     Kill {
@@ -128,6 +131,34 @@ pub enum Act {
         /// Duration of the stall.
         for_ms: u64,
     },
+    /// The disk operations of one bucket stall.
+    StallBucket {
+        /// The node whose files stall.
+        node: u8,
+        /// The bucket, modulo the bucket count.
+        bucket: u16,
+        /// Duration of the stall.
+        for_ms: u64,
+    },
+    /// One task is suspended, while the rest of the process keeps running.
+    StallTask {
+        /// The node whose task stalls.
+        node: u8,
+        /// Selects the task's role, modulo the number of roles that the node has started.
+        role: u8,
+        /// Number of polls of that role's tasks before the stall begins.
+        polls: u64,
+        /// Time until the stall ends.
+        for_ms: u64,
+    },
+    /// A node loses its next request or reply of some kinds, as it does if a send queue is full. Its links stay up. Only in
+    /// the whole-system simulation.
+    Lose {
+        /// The sender.
+        node: u8,
+        /// One bit for each kind of message, so that rare kinds are lost as often as common ones.
+        kinds: u64,
+    },
     /// Operations of the disk take longer.
     Slow {
         /// The node whose disk slows down.
@@ -156,6 +187,17 @@ pub enum Act {
         /// The name suffix of the affected files.
         suffix: String,
         /// Number of matching operations that succeed first.
+        after: u64,
+    },
+    /// A disk operation on any file fails soon after the node has reached a coverage mark.
+    FailAfterMark {
+        /// The node whose disk fails.
+        node: u8,
+        /// The operation and its failure mode.
+        how: Failing,
+        /// Selects the marks, as in [`Moment::AfterMark`].
+        group: u8,
+        /// Number of matching operations after the mark that succeed first.
         after: u64,
     },
     /// A bit of a stored frame flips.
@@ -243,6 +285,12 @@ pub enum Failing {
     Open,
     /// A read fails with `EIO`. The next read succeeds.
     Read,
+    /// A rename fails with `EIO`.
+    Rename,
+    /// The removal of a file fails with `EIO`.
+    Remove,
+    /// The sync of a directory fails with `EIO`.
+    SyncDir,
     /// A sync reports success without persisting the data.
     LyingSync,
     /// A sync takes 300 ms and succeeds. Other operations go on meanwhile.
@@ -300,9 +348,13 @@ impl Act {
             Self::ClockFreeze { .. } => "clock-freeze",
             Self::ClockDrift { .. } => "clock-drift",
             Self::Stall { .. } => "stall",
+            Self::StallBucket { .. } => "stall-bucket",
+            Self::StallTask { .. } => "stall-task",
+            Self::Lose { .. } => "lose",
             Self::Slow { .. } => "slow",
             Self::Fill { .. } => "fill",
             Self::Fail { .. } => "fail",
+            Self::FailAfterMark { .. } => "fail-after-mark",
             Self::Rot { .. } => "rot",
         }
     }
@@ -311,7 +363,7 @@ impl Act {
     pub fn node(&self) -> u8 {
         match self {
             Self::Cast => PARTS,
-            Self::HandOver { node }
+            Self::HandOver { node, .. }
             | Self::Kill { node, .. }
             | Self::Power { node, .. }
             | Self::Crash { node, .. }
@@ -324,9 +376,13 @@ impl Act {
             | Self::ClockFreeze { node, .. }
             | Self::ClockDrift { node, .. }
             | Self::Stall { node, .. }
+            | Self::StallBucket { node, .. }
+            | Self::StallTask { node, .. }
+            | Self::Lose { node, .. }
             | Self::Slow { node, .. }
             | Self::Fill { node, .. }
             | Self::Fail { node, .. }
+            | Self::FailAfterMark { node, .. }
             | Self::Rot { node, .. } => *node,
         }
     }
@@ -361,6 +417,8 @@ impl Act {
             | Self::Part { for_ms: ms, .. }
             | Self::ClockFreeze { for_ms: ms, .. }
             | Self::Stall { for_ms: ms, .. }
+            | Self::StallBucket { for_ms: ms, .. }
+            | Self::StallTask { for_ms: ms, .. }
             | Self::Slow { for_ms: ms, .. }
             | Self::Fill { for_ms: ms, .. } => *ms,
             Self::Cast
@@ -369,6 +427,8 @@ impl Act {
             | Self::ClockJump { .. }
             | Self::ClockDrift { .. }
             | Self::Fail { .. }
+            | Self::FailAfterMark { .. }
+            | Self::Lose { .. }
             | Self::Rot { .. } => 0,
         }
     }

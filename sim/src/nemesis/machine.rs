@@ -39,7 +39,17 @@ pub fn strike(host: &SimHost, act: &Act) {
             let target = Target::Suffix(suffix.clone());
             host.inject(Fault::On { op, target, after: *after, fault });
         }
+        Act::FailAfterMark { how, group, after, .. } => {
+            let (op, fault) = failing(*how);
+            let fault = Box::new(Fault::On { op, target: Target::Any, after: *after, fault });
+            host.inject(Fault::AtMark { group: *group, fault });
+        }
+        Act::StallTask { role, polls, for_ms, .. } => {
+            host.stall_task((*role).into(), *polls, Duration::from_millis(*for_ms));
+        }
         Act::Cast
+        | Act::StallBucket { .. }
+        | Act::Lose { .. }
         | Act::HandOver { .. }
         | Act::Kill { .. }
         | Act::Power { .. }
@@ -92,6 +102,9 @@ fn failing(how: Failing) -> (DiskOp, OpFault) {
         Failing::AllocateSpace => (DiskOp::Allocate, OpFault::NoSpace),
         Failing::Open => (DiskOp::Open, OpFault::Errno(TOO_MANY_FILES)),
         Failing::Read => (DiskOp::Read, OpFault::Eio),
+        Failing::Rename => (DiskOp::Rename, OpFault::Eio),
+        Failing::Remove => (DiskOp::Remove, OpFault::Eio),
+        Failing::SyncDir => (DiskOp::SyncDir, OpFault::Eio),
         Failing::SlowSync => (DiskOp::Sync, OpFault::Stall(Duration::from_millis(300))),
         Failing::LyingSync => (DiskOp::Sync, OpFault::LyingFlush),
     }

@@ -44,6 +44,14 @@ pub const ALWAYS: [Recipe; 10] = [
 pub const BETWEEN_NODES: [Recipe; 2] =
     [Recipe { name: "parts", make: parts }, Recipe { name: "alone", make: alone }];
 
+/// The generators of faults that hit one task, one bucket or one message. Only the whole-system simulation has them.
+pub const NARROW: [Recipe; 4] = [
+    Recipe { name: "stalled-task", make: stalled_task },
+    Recipe { name: "stalled-bucket", make: stalled_bucket },
+    Recipe { name: "away-and-back", make: away_and_back },
+    Recipe { name: "lost-calls", make: lost_calls },
+];
+
 impl Recipe {
     /// Generates scheduled faults for the duration, nodes and clients given in `scene`.
     pub fn acts(&self, seed: u64, scene: &Scene) -> Vec<Scheduled> {
@@ -56,7 +64,19 @@ impl Recipe {
 /// procedures can finish undisturbed.
 pub fn plan(seed: u64, trouble: Trouble, scene: &Scene) -> Vec<Scheduled> {
     let one_in = Prng::new(seed ^ 0x6361_6c6d).pick(&[2, 2, 2, 2, 6, 30]).copied().unwrap_or(2);
-    plan_from(&ALWAYS, one_in, seed, trouble, scene)
+    let mut acts = plan_from(&ALWAYS, one_in, seed, trouble, scene);
+    let mut draw = Prng::new(seed ^ 0x6e61_7272_6f77);
+    // These faults are as likely in calm runs as in others, because crashes and partitions hide their effects.
+    for recipe in NARROW.iter().filter(|_| draw.chance(1, 4)) {
+        acts.extend(recipe.acts(seed, scene));
+    }
+    let failing = acts.iter().find(|it| matches!(it.act, Act::Fail { .. })).map(|it| it.act.node());
+    if let Some(node) = failing.filter(|_| trouble == Trouble::Errors && draw.chance(2, 3)) {
+        acts.extend(errors_after_marks(&mut draw, node, scene));
+        acts.extend(error_in_greeting(&mut draw, node, scene));
+    }
+    acts.sort_by_key(|act| act.at_ms);
+    acts
 }
 
 /// Generates the fault schedule of a replication or membership simulation. Omits the `crash-after-mark` generator,
@@ -138,6 +158,16 @@ fn moment(draw: &mut Prng, scene: &Scene) -> (u64, u8) {
     (draw.below(scene.faults_ms), node)
 }
 
+fn byte(draw: &mut Prng) -> u8 {
+    u8::try_from(draw.below(256)).unwrap_or(0)
+}
+
+/// Draws a node other than `node`, if there is one.
+fn other(draw: &mut Prng, node: u8, scene: &Scene) -> Option<u8> {
+    let step = byte(draw).checked_rem(scene.nodes - 1)?;
+    Some((node + 1 + step) % scene.nodes)
+}
+
 fn some(draw: &mut Prng, most: u64, mut act: impl FnMut(&mut Prng) -> Scheduled) -> Vec<Scheduled> {
     (0..draw.between(1, most)).map(|_| act(draw)).collect()
 }
@@ -171,7 +201,7 @@ fn crash_at_mark(draw: &mut Prng, scene: &Scene) -> Vec<Scheduled> {
 fn crash_after_mark(draw: &mut Prng, scene: &Scene) -> Vec<Scheduled> {
     some(draw, 6, |draw| {
         let (at_ms, node) = moment(draw, scene);
-        let group = u8::try_from(draw.below(256)).unwrap_or(0);
+        let group = byte(draw);
         let point =
             Moment::AfterMark { group, nth: draw.between(1, 2), operation: draw.between(1, 20) };
         let (power, down_ms) = (draw.chance(3, 4), draw.between(10, 500));
@@ -283,4 +313,70 @@ fn slow_disk(draw: &mut Prng, scene: &Scene) -> Vec<Scheduled> {
         };
         Scheduled { at_ms, act }
     })
+}
+
+/// Draws the duration of a stall that begins at `at_ms` and ends within the fault phase.
+fn stall_ms(draw: &mut Prng, at_ms: u64, scene: &Scene) -> u64 {
+    draw.between(500, 4_000).min(scene.faults_ms - at_ms)
+}
+
+fn stalled_task(draw: &mut Prng, scene: &Scene) -> Vec<Scheduled> {
+    some(draw, 12, |draw| {
+        let (at_ms, node) = moment(draw, scene);
+        let polls = if draw.chance(1, 2) { draw.below(3) } else { draw.below(30) };
+        let (role, for_ms) = (byte(draw), stall_ms(draw, at_ms, scene));
+        Scheduled { at_ms, act: Act::StallTask { node, role, polls, for_ms } }
+    })
+}
+
+fn stalled_bucket(draw: &mut Prng, scene: &Scene) -> Vec<Scheduled> {
+    some(draw, 4, |draw| {
+        let (at_ms, node) = moment(draw, scene);
+        let (bucket, for_ms) = (byte(draw).into(), stall_ms(draw, at_ms, scene));
+        Scheduled { at_ms, act: Act::StallBucket { node, bucket, for_ms } }
+    })
+}
+
+/// Moves a bucket's leadership back and forth between two nodes, which may still have state from their earlier terms.
+fn away_and_back(draw: &mut Prng, scene: &Scene) -> Vec<Scheduled> {
+    let (start_ms, mut node) = moment(draw, scene);
+    let Some(mut next) = other(draw, node, scene) else { return Vec::new() };
+    let (mut at_ms, bucket) = (start_ms / 2, byte(draw).into());
+    let transfer = |_| {
+        at_ms += draw.between(100, 2_000);
+        (node, next) = (next, node);
+        Scheduled { at_ms, act: Act::HandOver { node, bucket } }
+    };
+    (0..5).map(transfer).collect()
+}
+
+fn lost_calls(draw: &mut Prng, scene: &Scene) -> Vec<Scheduled> {
+    if scene.nodes == 1 {
+        return Vec::new();
+    }
+    some(draw, 6, |draw| {
+        let (at_ms, node) = moment(draw, scene);
+        Scheduled { at_ms, act: Act::Lose { node, kinds: draw.next_u64() } }
+    })
+}
+
+/// Fails disk operations of `node` in rarely executed procedures.
+fn errors_after_marks(draw: &mut Prng, node: u8, scene: &Scene) -> Vec<Scheduled> {
+    some(draw, 4, |draw| {
+        let all =
+            [Failing::Write, Failing::Sync, Failing::Rename, Failing::Remove, Failing::SyncDir];
+        let how = draw.pick(&all).copied().unwrap_or(Failing::Sync);
+        let act = Act::FailAfterMark { node, how, group: byte(draw), after: draw.below(3) };
+        Scheduled { at_ms: draw.below(scene.faults_ms), act }
+    })
+}
+
+/// Restarts a peer of `node`, and makes `node` fail to save what the peer's greeting tells it.
+pub fn error_in_greeting(draw: &mut Prng, node: u8, scene: &Scene) -> Vec<Scheduled> {
+    let Some(peer) = other(draw, node, scene) else { return Vec::new() };
+    let at_ms = draw.below(scene.faults_ms);
+    let how = if draw.chance(1, 2) { Failing::Write } else { Failing::Sync };
+    let fail = |suffix: &str| Act::Fail { node, how, suffix: suffix.to_owned(), after: 0 };
+    let restart = Act::Kill { node: peer, down_ms: draw.between(1, 200) };
+    [fail("cluster.tmp"), fail("manifest.tmp"), restart].map(|act| Scheduled { at_ms, act }).into()
 }

@@ -151,8 +151,8 @@ fn late_entries(script: &mut Script, nodes: u8, draw: &mut Prng) {
 /// has already answered their retries.
 fn late_letters(script: &mut Script) {
     script.part(0, THIRD, FIRST, Parted::LateRequests, 4_000);
-    script.at(1_000, Act::HandOver { node: SECOND });
-    script.at(2_500, Act::HandOver { node: FIRST });
+    script.at(1_000, Act::HandOver { node: SECOND, bucket: 0 });
+    script.at(2_500, Act::HandOver { node: FIRST, bucket: 0 });
 }
 
 /// Delays some requests to the leader, so that they arrive after their own retries.
@@ -203,7 +203,7 @@ pub fn unreadable(draw: &mut Prng) -> Vec<Scheduled> {
             let suffix = draw.pick(&[".idx", ".idx", ".seg"]).copied().unwrap_or(".idx").to_owned();
             script.at(at_ms + 1, Act::Fail { node: SECOND, how, suffix, after });
         }
-        script.at(at_ms + 1_000, Act::HandOver { node: SECOND });
+        script.at(at_ms + 1_000, Act::HandOver { node: SECOND, bucket: 0 });
     }
     script.acts
 }

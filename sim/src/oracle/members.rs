@@ -41,6 +41,9 @@ struct Disk {
     /// The highest membership change number that this disk has ever held.
     reached: u64,
     replica: Option<u64>,
+    /// The index of the membership in the state file when `replica` was first seen. A new replica gets that membership
+    /// from its leader, and not from its own log.
+    given_index: u64,
 }
 
 /// Returns the zero-based number of the machine that hosts `replica`.
@@ -156,8 +159,13 @@ impl Members {
         key: (usize, u16),
         image: &Durable<'_>,
     ) -> Vec<(Arc<Change>, Arc<Change>)> {
-        let fresh =
-            || Disk { reader: LogReader::new(key.1), last: None, reached: 0, replica: None };
+        let fresh = || Disk {
+            reader: LogReader::new(key.1),
+            last: None,
+            reached: 0,
+            replica: None,
+            given_index: 0,
+        };
         let mut disk = self.disks.remove(&key).unwrap_or_else(fresh);
         if disk.last.is_some_and(|it| frame_at(image, it.0, it.1) != Some(disk.reader.chain())) {
             (disk.reader, disk.last) = (LogReader::new(key.1), None); // log truncated or deleted
@@ -187,6 +195,10 @@ impl Members {
         let Some(disk) = self.disks.get_mut(&key) else { return Ok(None) };
         let replica = state.map(|state| state.replica).filter(|id| *id != 0);
         let before = std::mem::replace(&mut disk.replica, replica);
+        let index = state.map_or(0, |it| it.members_index);
+        if before != replica {
+            disk.given_index = index;
+        }
         if self.unsound == Some(machine) {
             return Ok(None);
         }
@@ -194,6 +206,14 @@ impl Members {
         require(state.is_none_or(|it| it.members_index >= last), "members", "not-noted", || {
             format!(
                 "machine {machine} has membership change {last} of bucket {bucket}, but its state file says {state:?}"
+            )
+        })?;
+        let is_cut = replica.is_some()
+            && index > last.max(disk.given_index)
+            && index <= disk.reader.position().1;
+        require(!is_cut, "members", "cut-change-kept", || {
+            format!(
+                "machine {machine} would restart with membership change {index} of bucket {bucket}, but its log has another entry there"
             )
         })?;
         require(

@@ -9,14 +9,14 @@ use sim::campaign::{Campaign, Lane};
 use sim::files;
 use sim::lane::everything::{self, Options};
 use sim::lane::replica::{self, ReplicaSpec, Seat};
-use sim::nemesis::recipe::{ALWAYS, Scene};
+use sim::nemesis::recipe::{ALWAYS, NARROW, Scene};
 use sim::repro::Repro;
 use sim::spec::RunSpec;
 use sim::swarm::Choices;
 use sim::violation::Violation;
 
 /// For each fault recipe, a trace event that it causes, and the minimum count of that event over all seeds.
-const EVIDENCE: [(&str, &str, usize); 10] = [
+const EVIDENCE: [(&str, &str, usize); 14] = [
     ("power-during-sync", "host.power_loss", 10),
     ("crash-at-mark", "host.boot", 10),
     ("restart-storm", "host.boot", 20),
@@ -27,6 +27,10 @@ const EVIDENCE: [(&str, &str, usize); 10] = [
     ("clock-storm", "fault.clock-jump", 5),
     ("slow-disk", "fault.stall", 5),
     ("crash-after-mark", "host.boot", 10),
+    ("stalled-task", "task.stalled", 8),
+    ("stalled-bucket", "fault.stall-bucket", 8),
+    ("away-and-back", "leader.moved", 8),
+    ("lost-calls", "call.lost", 8),
 ];
 
 /// The number of seeds per fault recipe in the long test mode. The short mode runs one seed, which may not trigger the
@@ -39,15 +43,19 @@ fn loud() -> Options {
 
 #[test]
 fn every_fault_recipe_injects_its_fault_and_the_server_passes_all_checks() {
-    for (recipe, (name, kind, least)) in ALWAYS.iter().zip(EVIDENCE) {
+    for (recipe, (name, kind, least)) in ALWAYS.iter().chain(&NARROW).zip(EVIDENCE) {
         assert_eq!(recipe.name, name);
+        let nodes = if NARROW.iter().any(|it| it.name == name) { 3 } else { 1 };
         let mut found = 0;
         let seeds = search_size(1, SEEDS);
         for seed in 0..seeds {
-            let mut spec = RunSpec::draw_with(seed, &Choices::single_server());
+            let mut spec = RunSpec::draw_with(
+                seed,
+                &Choices { nodes: Some(nodes), ..Choices::single_server() },
+            );
             spec.settings.trouble = sim::config::Trouble::Crashes;
             let clients = u8::try_from(spec.clients.len()).unwrap();
-            let scene = Scene { faults_ms: spec.settings.faults_ms, nodes: 1, clients };
+            let scene = Scene { faults_ms: spec.settings.faults_ms, nodes, clients };
             spec.nemesis = recipe.acts(seed, &scene);
             let outcome = everything::run(&spec, &loud());
             assert_eq!(outcome.violation, None, "{name}, seed {seed}");

@@ -380,3 +380,30 @@ fn random_fault_rates_enable_about_half_of_the_fault_kinds_and_never_skip_syncs(
     }
     assert!((70..130).contains(&on));
 }
+
+#[test]
+fn a_stalled_directory_delays_only_its_own_files() {
+    with_log(config(), |host, io, file| async move {
+        let duration = Duration::from_secs(2);
+        host.put_file("/slow/log", &[1]);
+        host.inject(Fault::StallDir { dir: "/slow".into(), duration });
+        write(&file, 2, 0..512).await.unwrap();
+        assert!(host.world_time() < duration);
+        io.disk().open(Path::new("/slow/log"), OpenOptions::WRITE).await.unwrap();
+        assert!(host.world_time() >= duration);
+    });
+}
+
+#[test]
+fn a_fault_at_a_mark_waits_for_a_mark_of_its_group() {
+    with_log(config(), |host, io, file| async move {
+        host.inject(Fault::AtMark {
+            group: 0,
+            fault: Box::new(on(DiskOp::Write, 0, OpFault::Eio)),
+        });
+        io.mark(crate::Site::new("1"));
+        write(&file, 2, 0..512).await.unwrap();
+        io.mark(crate::Site::new("0"));
+        write(&file, 3, 0..512).await.unwrap_err();
+    });
+}

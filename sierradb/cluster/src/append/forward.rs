@@ -377,6 +377,7 @@ impl Shared {
         if !answers.iter().any(is_refused) || mutant!(self.io, refusal_not_confirmed) {
             return answers;
         }
+        self.io.chaos(site!("append.refused")).await;
         let is_confirmed = self.io.timeout(self.append_timeout, handle.committed()).await;
         if is_confirmed == Some(true) && handle.status().planning == Some(term) {
             return answers;

@@ -98,6 +98,7 @@ impl Node {
         // `BraceKeys` needs no request to the other nodes, because each member enables it at startup.
         if feature != Feature::BraceKeys {
             shared.enable_everywhere(feature).await?;
+            shared.io.chaos(site!("feature.confirmed")).await;
         }
         match self.append_events(note::enabled(&shared.io, feature, expected)).await {
             Ok(_) => Ok(true),

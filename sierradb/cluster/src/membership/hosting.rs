@@ -97,6 +97,7 @@ impl Shared {
 
     async fn take_replica(self: &Arc<Self>, bucket: u16, id: u64, members: Membership) -> bool {
         self.replicas.retire(bucket);
+        self.io.chaos(site!("replica.retired")).await;
         match self.database.add_replica(bucket, id, members).await {
             Ok(log) => {
                 self.io.mark(site!("replica.added"));
@@ -113,6 +114,7 @@ impl Shared {
 
     async fn delete_replica(&self, bucket: u16) -> bool {
         self.replicas.retire(bucket);
+        self.io.chaos(site!("replica.retired")).await;
         let removed = self.database.remove_replica(bucket).await;
         match &removed {
             Ok(()) => {

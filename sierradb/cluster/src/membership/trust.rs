@@ -156,6 +156,11 @@ impl Greeting {
         self.extras.as_ref().map_or(0, |extras| extras.protocol)
     }
 
+    /// Returns the greeting as release 0.5.0, which has protocol 0, reads and sends it.
+    pub(crate) fn without_extras(self) -> Self {
+        Self { extras: None, ..self }
+    }
+
     /// Returns the sender's order clock, or 0 if the sender's release does not send one.
     pub(crate) fn order_clock_ns(&self) -> u64 {
         self.extras.as_ref().map_or(0, |extras| extras.order_clock_ns)
@@ -518,7 +523,7 @@ mod tests {
         let Greeting { incarnation, boot, lives, members, sequel, .. } = new.clone();
         let old = (incarnation, boot, lives, members, String::new(), true, sequel);
         let bytes = postcard::to_extend(&old, Vec::new()).unwrap();
-        assert_eq!(postcard::from_bytes(&bytes), Ok(Greeting { extras: None, ..new.clone() }));
+        assert_eq!(postcard::from_bytes(&bytes), Ok(new.clone().without_extras()));
         let bytes = postcard::to_extend(&new, Vec::new()).unwrap();
         assert_eq!(
             (postcard::from_bytes(&bytes), postcard::from_bytes(&bytes)),

@@ -4,9 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use sierradb::Database;
-use sierradb_io::{Class, ClusterLink, Io, LinkEpoch, NodeId, SendError, mutant};
+use sierradb_io::{Class, ClusterLink, Io, LinkEpoch, Mono, NodeId, SendError, mutant, site};
 use tokio::sync::{Notify, oneshot};
 
+use crate::limits::CALL_TIMEOUT;
 use crate::message::rpc::{Content, Envelope};
 use crate::node::Shared;
 
@@ -19,6 +20,7 @@ pub(crate) struct CallId {
 
 /// Tracks a node's outgoing requests and the order of incoming ones.
 pub(crate) struct Calls {
+    io: Io,
     link: Arc<dyn ClusterLink>,
     /// The local database. Outgoing messages carry its order clock (the clock that orders events across buckets).
     database: Database,
@@ -30,7 +32,8 @@ pub(crate) struct Calls {
 #[derive(Default)]
 struct CallTable {
     last_number: u64,
-    waiting: BTreeMap<u64, (NodeId, oneshot::Sender<Content>)>,
+    /// The peer, the time and the caller of each request that has no reply yet.
+    waiting: BTreeMap<u64, (NodeId, Mono, oneshot::Sender<Content>)>,
     /// The size of `waiting` at which abandoned requests are next removed.
     sweep_at: usize,
     /// The link epoch and number of each peer's last request.
@@ -66,7 +69,7 @@ impl Calls {
             false => io.entropy().stream("calls", 0).next_u64() / 2,
         };
         let state = Mutex::new(CallTable { last_number, ..CallTable::default() });
-        Self { link, database, state, worked: Notify::new() }
+        Self { io: io.clone(), link, database, state, worked: Notify::new() }
     }
 
     fn lock(&self) -> MutexGuard<'_, CallTable> {
@@ -106,10 +109,10 @@ impl Calls {
         )?;
         let (tell, told) = oneshot::channel();
         if state.waiting.len() >= state.sweep_at {
-            state.waiting.retain(|_, (_, waiting)| !waiting.is_closed());
+            state.waiting.retain(|_, (.., waiting)| !waiting.is_closed());
             state.sweep_at = 2 * state.waiting.len() + 64;
         }
-        state.waiting.insert(number, (peer, tell));
+        state.waiting.insert(number, (peer, self.io.clock().now(), tell));
         Ok((number, told))
     }
 
@@ -128,8 +131,8 @@ impl Calls {
     /// Delivers a reply to the caller that is waiting for it.
     pub(crate) fn answered(&self, id: CallId, content: Content) {
         let mut state = self.lock();
-        let is_asked = state.waiting.get(&id.number).is_some_and(|(asked, _)| *asked == id.peer);
-        if is_asked && let Some((_, tell)) = state.waiting.remove(&id.number) {
+        let is_asked = state.waiting.get(&id.number).is_some_and(|(asked, ..)| *asked == id.peer);
+        if is_asked && let Some((.., tell)) = state.waiting.remove(&id.number) {
             tell.send(content).unwrap_or_default(); // the caller may have given up
         }
     }
@@ -181,8 +184,17 @@ impl Calls {
         }
     }
 
+    /// Tells the simulator if a caller still waits for a reply long after any timeout should have ended the wait.
+    pub(crate) fn mark_overdue(&self) {
+        let oldest =
+            self.lock().waiting.values().find(|(.., tell)| !tell.is_closed()).map(|it| it.1);
+        if oldest.is_some_and(|sent| self.io.clock().now().since(sent) > 5 * CALL_TIMEOUT) {
+            self.io.mark(site!("call.overdue"));
+        }
+    }
+
     /// Fails all pending requests to `peer`, whose link is down.
     pub(crate) fn lost(&self, peer: NodeId) {
-        self.lock().waiting.retain(|_, (asked, _)| *asked != peer);
+        self.lock().waiting.retain(|_, (asked, ..)| *asked != peer);
     }
 }

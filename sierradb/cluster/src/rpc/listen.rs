@@ -114,6 +114,7 @@ impl Shared {
     ) {
         let before: Vec<NodeId> = trust.peers().collect();
         let mut heard = trust.hear(peer, epoch, &greeting, self.link.as_ref()).await;
+        self.io.chaos(site!("greeting.heard")).await;
         if heard.is_ok()
             && let Err(reason) = self.share_features(&greeting).await
         {
@@ -136,7 +137,7 @@ impl Shared {
                     vec![self.greeting_back(None).encode(), greeting.rejection_of_rivals()];
                 self.link.accept_peer(peer, epoch, for_rivals);
             }
-            Err(NOT_NOTED) => {}
+            Err(NOT_NOTED) if !mutant!(self.io, unsaved_peer_dismissed) => {}
             Err(reason) => {
                 self.link.refuse_peer(peer, epoch);
                 self.dismiss(peer, reason);
@@ -284,7 +285,10 @@ impl Shared {
             Content::Watch { bucket_id, known } => {
                 watermarks::answer(self, id, bucket_id, known);
             }
-            Content::Report(report) => self.hear_report(peer, (epoch, number), report),
+            Content::Report(report) => {
+                self.calls.mark_overdue();
+                self.hear_report(peer, (epoch, number), report);
+            }
             Content::Amend(amendment) => {
                 // Ignore a node table change that arrives out of order, because it could undo a later decision of an
                 // operator.

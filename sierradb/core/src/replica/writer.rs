@@ -143,7 +143,9 @@ impl ReplicaWriter {
             }
             if let Some(index) = order.cut_from {
                 self.cut(index).await?;
-                if self.writer.log.slots.current().has_change_behind(index - 1) {
+                if self.writer.log.slots.current().has_change_behind(index - 1)
+                    && !mutant!(self.io, cut_change_kept)
+                {
                     self.io.mark(site!("replica.change_cut"));
                     self.writer.log.slots.promise(SlotState::take_change_back).await?;
                 }

@@ -154,7 +154,7 @@ async fn start_on(
     let is_new = is_new(io, &config.dir).await?;
     let (secret, peer_id) = identity(io, &config.dir).await?;
     let links = port.links_of_node(cluster, own, opened.cluster(), secret)?;
-    let node = opened.join(Arc::new(links)).await?;
+    let node = opened.join(io.net().wrap_link(Arc::new(links))).await?;
     key_rule::settle_node(config, &node, has_own_rule).await?;
     if is_new && node.is_founder() {
         Box::pin(features::enable_first(io, &node)).await;

@@ -13,19 +13,29 @@ use turmoil::Sim;
 
 use super::fleet::{Fleet, Halt, Launch, Machine, Standing};
 use crate::disks::DIR;
+use crate::link::filter::Losses;
 use crate::net::WorldNet;
-use crate::violation::Violation;
+use crate::violation::{Checked, Violation, require};
 use crate::workload::stage::Stage;
 
 /// Minimum delay before restarting a server that has exited.
 const START_AGAIN_MS: u64 = 200;
+
+/// This long after the faults, every request between nodes that they have delayed or lost must have timed out.
+const CALLS_END_MS: u64 = 11_000;
+
+/// The interval between checks for requests that have not timed out.
+const CALLS_CHECK_MS: u64 = 500;
 
 /// A machine with its server.
 pub(super) struct Node {
     pub(super) name: String,
     pub(super) host: SimHost,
     pub(super) number: usize,
-    stage: Rc<Stage>,
+    pub(super) stage: Rc<Stage>,
+    pub(super) losses: Arc<Losses>,
+    /// How often the server had reported an overdue request at the last check.
+    overdue: u64,
     life: Rc<Life>,
     /// The earliest restart time, if the server is down.
     up_at_ms: Option<u64>,
@@ -87,11 +97,14 @@ impl Node {
     ) -> Result<Self, Violation> {
         let (life, machine) = (Rc::new(Life::default()), stage.fleet.machine(number));
         let (seed, chunk_bytes) = (stage.fleet.spec.seed, stage.fleet.spec.machine.chunk_bytes);
+        let losses = Arc::<Losses>::default();
         let software = {
+            let losses = Arc::clone(&losses);
             let (host, life) = (machine.host.clone(), Rc::clone(&life));
             let is_serving = Arc::clone(&machine.is_serving);
             move || {
                 let (host, life, is_serving) = (host.clone(), Rc::clone(&life), is_serving.clone());
+                let losses = Arc::clone(&losses);
                 async move {
                     let Some(config) = life.config.take() else { return Ok(()) };
                     let _left = Left(host.clone());
@@ -99,7 +112,7 @@ impl Node {
                     let io = host.boot_at(elapsed);
                     life.has_booted.set(true);
                     let net = WorldNet::new(seed ^ host.boots(), chunk_bytes);
-                    let io = io.with_net(Arc::new(net.reporting_to(is_serving)));
+                    let io = io.with_net(Arc::new(net.reporting_to(is_serving).losing(losses)));
                     let stop = life.stop.borrow().clone();
                     let served = sierradb_server::run(io, config, stop);
                     if let Some(result) = host.until_crash(served).await {
@@ -117,6 +130,8 @@ impl Node {
             host: machine.host.clone(),
             number,
             stage: Rc::clone(stage),
+            losses,
+            overdue: 0,
             life,
             up_at_ms: Some(0),
             armed: (CrashKind::Kill, 0),
@@ -192,6 +207,9 @@ impl Node {
         if self.is_last {
             return Ok(None);
         }
+        if now_ms.is_multiple_of(CALLS_CHECK_MS) {
+            self.check_calls(now_ms)?;
+        }
         let failure = self.notice_end(sim, now_ms);
         match self.machine().halt.get() {
             Some(Halt::Shutdown) if self.is_up() => self.stop(0),
@@ -218,6 +236,14 @@ impl Node {
             self.machine().down_until_ms.set(now_ms);
         }
         Ok(failure)
+    }
+
+    fn check_calls(&mut self, now_ms: u64) -> Checked {
+        let before = std::mem::replace(&mut self.overdue, self.host.mark_hits("call.overdue"));
+        let is_excused = now_ms <= self.stage.fleet.spec.settings.faults_ms + CALLS_END_MS;
+        require(is_excused || self.overdue == before, "liveness", "call-hangs", || {
+            format!("{} waits for a reply from another node without a timeout", self.name)
+        })
     }
 
     fn notice_end(&mut self, sim: &mut Sim<'_>, now_ms: u64) -> Option<String> {

@@ -1,14 +1,24 @@
 //! Injects the scheduled faults, and ends temporary faults when they expire.
 
+use std::rc::Rc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
 use sierradb_io::sim::{CrashKind, Fault};
+use sierradb_protocol::Value;
 use turmoil::Sim;
 
 use super::node::Node;
+use crate::disks::DIR;
 use crate::nemesis::act::{Act, Failing, Parted, Scheduled, Way};
 use crate::nemesis::machine;
 use crate::reader::compacted;
+use crate::roles::Seat;
 use crate::trace::Actor;
 use crate::workload::stage::Stage;
+
+/// How long a lost request or a transfer of leadership may disturb the cluster. This is the timeout of a request.
+const DISTURBED_MS: u64 = 2_000;
 
 /// An active temporary fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -48,6 +58,7 @@ impl Nemesis {
         now_ms: u64,
     ) {
         self.end(sim, nodes, stage, now_ms);
+        self.record_losses(nodes, stage, now_ms);
         while self.plan.last().is_some_and(|next| next.at_ms <= now_ms) {
             let Some(next) = self.plan.pop() else { return };
             let at = usize::from(next.act.node()) % nodes.len().max(1);
@@ -69,13 +80,19 @@ impl Nemesis {
         let (fleet, machine) = (&stage.fleet, node.machine());
         let extend = |until_ms: &mut u64| *until_ms = (now_ms + act.lasts_ms()).max(*until_ms);
         match act {
-            Act::Pause { .. } | Act::Stall { .. } | Act::Slow { .. } | Act::Fill { .. } => {
+            Act::Pause { .. }
+            | Act::Stall { .. }
+            | Act::StallBucket { .. }
+            | Act::StallTask { .. }
+            | Act::Slow { .. }
+            | Act::Fill { .. } => {
                 let mut until_ms = machine.faulty_until_ms.get();
                 extend(&mut until_ms);
                 machine.faulty_until_ms.set(until_ms);
             }
             Act::Fail { how: Failing::SlowSync, .. } => {}
-            Act::Fail { .. } => machine.faulty_until_ms.set(u64::MAX),
+            Act::Fail { .. } | Act::FailAfterMark { .. } => machine.faulty_until_ms.set(u64::MAX),
+            Act::HandOver { .. } => self.disturb_links(stage, now_ms),
             Act::Part { peer, .. } => {
                 let link = self.link(node, *peer);
                 extend(fleet.parted_until_ms.borrow_mut().entry(link).or_default());
@@ -88,9 +105,29 @@ impl Nemesis {
         }
     }
 
+    /// Records the messages that were lost in the last step.
+    fn record_losses(&self, nodes: &[Node], stage: &Stage, now_ms: u64) {
+        for node in nodes.iter().filter(|it| it.losses.has_lost.swap(false, Ordering::Relaxed)) {
+            node.host.note("call.lost", &[]);
+            stage.count("lost-calls");
+            self.disturb_links(stage, now_ms);
+        }
+    }
+
+    /// Records a short fault that can delay requests through any node.
+    fn disturb_links(&self, stage: &Stage, now_ms: u64) {
+        let mut parted = stage.fleet.parted_until_ms.borrow_mut();
+        for link in (0..self.nodes).flat_map(|high| (0..high).map(move |low| (low, high))) {
+            let until_ms = parted.entry(link).or_default();
+            *until_ms = (now_ms + DISTURBED_MS).max(*until_ms);
+        }
+    }
+
     /// Ends all active faults and cancels the pending ones.
     pub(super) fn relent(&mut self, sim: &Sim<'_>, nodes: &[Node], stage: &Stage, now_ms: u64) {
         self.plan.clear();
+        self.record_losses(nodes, stage, now_ms);
+        nodes.iter().for_each(|node| node.losses.kinds.store(0, Ordering::Relaxed));
         let (fleet, end) = (&stage.fleet, |until_ms: &mut u64| *until_ms = now_ms.min(*until_ms));
         fleet.parted_until_ms.borrow_mut().values_mut().for_each(end);
         fleet.cut_until_ms.borrow_mut().values_mut().for_each(end);
@@ -194,6 +231,12 @@ impl Nemesis {
                 node.armed = (kind(*power), *down_ms);
                 machine::strike(&node.host, act);
             }
+            Act::StallBucket { bucket, for_ms, .. } => {
+                let dir = format!("{DIR}/buckets/{:05}", bucket % stage.world.buckets).into();
+                node.host.inject(Fault::StallDir { dir, duration: Duration::from_millis(*for_ms) });
+            }
+            Act::Lose { kinds, .. } => node.losses.kinds.store(*kinds, Ordering::Relaxed),
+            Act::HandOver { bucket, .. } => self.hand_over(sim, node, bucket % stage.world.buckets),
             Act::Rot { back, byte, bit, .. } => rot(node, stage, *back, *byte, *bit),
             Act::Pause { .. }
             | Act::Cut { .. }
@@ -204,6 +247,23 @@ impl Nemesis {
             }
             _ => machine::strike(&node.host, act),
         }
+    }
+
+    /// Starts a client that asks `node` to take over a bucket. The role `members` checks the replies to such requests.
+    fn hand_over(&self, sim: &mut Sim<'_>, node: &Node, bucket: u16) {
+        let seat = Seat::new(Rc::clone(&node.stage), self.clients.len(), node.host.clone());
+        let machine = node.number;
+        let index = node.stage.world.disks.node_on(machine).unwrap_or(machine);
+        sim.client(format!("transfer{}", self.struck), async move {
+            if let Some(mut link) = seat.connect(machine).await
+                && let Some(Value::Simple(_)) =
+                    link.ask_line(&format!("ECLUSTER TRANSFER {bucket} {index}")).await
+            {
+                seat.host.note("leader.moved", &[("bucket", bucket.into())]);
+                seat.stage.count("moved-leaders");
+            }
+            Ok(())
+        });
     }
 
     /// Starts a temporary fault and schedules its end.

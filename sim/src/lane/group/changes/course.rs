@@ -3,6 +3,7 @@
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
 use sierradb::{
@@ -13,6 +14,7 @@ use sierradb_io::NodeId;
 use sierradb_io::sim::SimHost;
 use uuid::Uuid;
 
+use super::links::LinkState;
 use super::operator::{Fate, Operator, now_ms};
 use super::rest::View;
 use super::story::Story;
@@ -152,12 +154,17 @@ impl Course {
     }
 
     async fn serve(&self, seat: &Seat, life: u64) {
-        let node = match seat.stop.run_until_cancelled(self.start(seat, life)).await {
+        let links = Arc::default();
+        let errors =
+            || seat.machines.iter().filter_map(|it| it.faults_struck().remove("eio")).sum::<u64>();
+        let errors_before = errors();
+        let node = match seat.stop.run_until_cancelled(self.start(seat, &links, life)).await {
             None => return,
             Some(Ok(node)) => node,
             Some(Err(StartError::Join(JoinError::Removed { .. } | JoinError::NoPlace { .. }))) => {
                 return seat.stop.cancelled().await;
             }
+            Some(Err(_)) if errors() > errors_before => return,
             Some(Err(error)) => {
                 return self.note(Err(Violation::new("recovery", "no-start", error.to_string())));
             }
@@ -174,21 +181,28 @@ impl Course {
         };
         let seen = Seen(self, seat);
         tokio::select! {
-            biased; // check for shutdown first
-            () = seat.stop.cancelled() => {}
-            () = node.removed() => self.note(self.check_removed(seat)),
-            () = watch(seat, &node, sizes, book) => {}
-            () = self.observe(seat, &node, &followed) => {}
-            broken = self.operate(seat, &node) => self.note(broken),
-            broken = futures_util::future::try_join_all(followers) => self.note(broken.map(drop)),
-            () = work => {}
-        }
+                    biased; // check for shutdown first
+                    () = seat.stop.cancelled() => {}
+                    () = node.removed() => self.note(self.check_removed(seat)),
+                    () = watch(seat, &node, sizes, book) => {}
+                    () = self.observe(seat, &node, &followed) => {}
+                    broken = self.operate(seat, &node) => self.note(broken),
+                    broken = futures_util::future::try_join_all(followers) => self.note(broken.map(drop)),
+        () = self.lose_change(seat, &node, &links) => {}
+        broken = self.use_new_requests(seat, &node, &links) => self.note(broken),
+                    () = work => {}
+                }
         drop(seen);
         node.close().await;
     }
 
     /// Waits until the machine's startup mode is known, then starts its node.
-    async fn start(&self, seat: &Seat, life: u64) -> Result<Node, StartError> {
+    async fn start(
+        &self,
+        seat: &Seat,
+        links: &Arc<LinkState>,
+        life: u64,
+    ) -> Result<Node, StartError> {
         let (own, Story { sizes, founders, .. }) = (seat.link.local(), &self.story);
         let is_member =
             Node::belonging(&seat.io, Path::new(DIR)).await?.is_some_and(|it| it.is_member);
@@ -205,7 +219,7 @@ impl Course {
             replace_after: self.story.replace_after,
             ..NodeOptions::new(DIR.into(), sizes.database(), beginning)
         };
-        Node::start(seat.io.clone(), seat.link.clone(), options).await
+        Node::start(seat.io.clone(), self.link(seat, links), options).await
     }
 
     /// Returns how node `own` should start (alone, as one of several founders, or by joining), or `None` if it must not

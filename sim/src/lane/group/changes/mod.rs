@@ -3,6 +3,7 @@
 //! must be on its assigned nodes and contain all acknowledged events.
 
 mod course;
+mod links;
 mod operator;
 mod rest;
 mod story;

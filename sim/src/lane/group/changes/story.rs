@@ -8,6 +8,7 @@ use crate::lane::group::sizes::Sizes;
 use crate::lane::replica::ReplicaSpec;
 use crate::link::queue::Weather;
 use crate::nemesis::act::{Act, MEMBERSHIP_MARKS, Moment, Scheduled};
+use crate::nemesis::recipe::{Scene, error_in_greeting};
 use crate::nemesis::replicas::{play, rotten_play};
 
 /// The delay before an unreachable node's replicas are reassigned, in simulations that enable automatic replacement.
@@ -53,6 +54,10 @@ pub(super) struct Story {
     pub(super) replace_after: Duration,
     /// Whether the run has no faults.
     pub(super) is_undisturbed: bool,
+    /// The time at which the leader of bucket 0 appends a membership change that reaches no other node.
+    pub(super) lost_change_ms: Option<u64>,
+    /// A node that greets, and is greeted, as release 0.5.0 does.
+    pub(super) old_node: Option<NodeId>,
 }
 
 impl Story {
@@ -87,9 +92,12 @@ impl Story {
             blow: None,
             replace_after: if draw.chance(1, 4) { SOON } else { Duration::ZERO },
             is_undisturbed: draw.chance(1, 8),
+            lost_change_ms: None,
+            old_node: None,
         };
         story.draw_faults(&mut draw);
         story.draw_wishes(&mut draw);
+        story.draw_rare_case(&mut Prng::new(seed ^ 0x7261_7265));
         story
     }
 
@@ -129,6 +137,23 @@ impl Story {
             spec.nemesis.push(Scheduled { at_ms: draw.between(1_000, 11_000), act });
         }
         spec.nemesis.sort_by_key(|it| it.at_ms);
+    }
+
+    fn draw_rare_case(&mut self, draw: &mut Prng) {
+        let spec = &mut self.spec;
+        let node = u8::try_from(draw.below(spec.nodes.into())).unwrap_or(0);
+        // Protocol 0 lacks the messages with which nodes deal with lost data.
+        let is_sound =
+            self.blow.is_none() && !spec.nemesis.iter().any(|it| matches!(it.act, Act::Rot { .. }));
+        match draw.below(5) {
+            0 if is_sound => self.old_node = Some(NodeId(u32::from(node) + 1)),
+            1 if !self.is_undisturbed => self.lost_change_ms = Some(draw.between(3_000, 8_500)),
+            2 if !self.is_undisturbed => {
+                let scene = Scene { faults_ms: spec.faults_ms, nodes: spec.nodes, clients: 0 };
+                spec.nemesis.extend(error_in_greeting(draw, node, &scene));
+            }
+            _ => {}
+        }
     }
 
     fn draw_wishes(&mut self, draw: &mut Prng) {

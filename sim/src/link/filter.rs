@@ -1,0 +1,93 @@
+//! Drops or rewrites single messages between nodes, while their link stays up.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+use bytes::{Buf, Bytes};
+use sierradb_io::{Class, ClusterLink, Fut, LinkEpoch, LinkEvent, NodeId, Proof, SendError};
+
+/// A link whose outgoing frames pass through a function.
+pub struct Filtered<F> {
+    /// The link that carries the frames.
+    pub link: Arc<dyn ClusterLink>,
+    /// Returns the body to send, or `None` to lose the frame.
+    pub filter: F,
+}
+
+impl<F: Fn(NodeId, Class, Bytes) -> Option<Bytes> + Send + Sync> ClusterLink for Filtered<F> {
+    fn try_send(&self, peer: NodeId, class: Class, body: Bytes) -> Result<(), SendError> {
+        (self.filter)(peer, class, body)
+            .map_or(Ok(()), |body| self.link.try_send(peer, class, body))
+    }
+
+    fn local(&self) -> NodeId {
+        self.link.local()
+    }
+
+    fn set_peers(&self, peers: &[(NodeId, String)]) {
+        self.link.set_peers(peers);
+    }
+
+    fn ready(&self, peer: NodeId, class: Class) -> Fut<'_, ()> {
+        self.link.ready(peer, class)
+    }
+
+    fn recv(&self) -> Fut<'_, LinkEvent> {
+        self.link.recv()
+    }
+
+    fn listens(&self) -> Option<SocketAddr> {
+        self.link.listens()
+    }
+
+    fn address_of(&self, peer: NodeId) -> Option<String> {
+        self.link.address_of(peer)
+    }
+
+    fn proof_of(&self, peer: NodeId, epoch: LinkEpoch) -> Proof {
+        self.link.proof_of(peer, epoch)
+    }
+
+    fn set_waiting(&self, is_waiting: bool) {
+        self.link.set_waiting(is_waiting);
+    }
+
+    fn accept_peer(&self, peer: NodeId, epoch: LinkEpoch, for_rivals: Vec<Bytes>) {
+        self.link.accept_peer(peer, epoch, for_rivals);
+    }
+
+    fn refuse_peer(&self, peer: NodeId, epoch: LinkEpoch) {
+        self.link.refuse_peer(peer, epoch);
+    }
+}
+
+/// The requests and replies that a machine is about to lose.
+#[derive(Debug, Default)]
+pub struct Losses {
+    /// One bit for each kind of message. The next message of that kind is lost, which clears the bit.
+    pub kinds: AtomicU64,
+    /// Set whenever a message is lost.
+    pub has_lost: AtomicBool,
+}
+
+impl Losses {
+    /// Returns whether this frame is lost.
+    pub fn takes(&self, class: Class, body: &[u8]) -> bool {
+        let Some([kind, ..]) = call_content(class, body) else { return false };
+        let bit = 1 << (kind % 64);
+        let is_lost = self.kinds.fetch_and(!bit, Ordering::Relaxed) & bit != 0;
+        self.has_lost.fetch_or(is_lost, Ordering::Relaxed);
+        is_lost
+    }
+}
+
+/// Returns the encoded content of a request or reply, whose first byte is its kind. Returns `None` for Raft frames and
+/// for messages without a request number, such as greetings. The format is that of `Envelope::encode` in `cluster`.
+pub fn call_content(class: Class, body: &[u8]) -> Option<&[u8]> {
+    let (before, lens) = body.split_last_chunk::<8>().filter(|_| class != Class::Raft)?;
+    let len = usize::try_from(lens.as_slice().get_u32_le()).ok()?;
+    let envelope = before.get(before.len().checked_sub(len)?..)?;
+    let number_len = envelope.iter().position(|byte| *byte < 0x80)? + 1;
+    envelope.get(number_len..).filter(|_| envelope.first() != Some(&0))
+}
