@@ -342,8 +342,7 @@ async fn open_store(
     };
     let settled = async {
         users::follow::settle(users, &store).await?;
-        let Some(node) = store.node() else { return Ok(()) };
-        users::access::check_access(io, config, node, users).await
+        users::access::check_access(io, config, &store, users).await
     };
     if let Err(error) = settled.await {
         store.close().await;

@@ -13,8 +13,8 @@ use sierradb_io::{Io, NodeId, mutant};
 use crate::base::config::Config;
 use crate::base::start_error::StartError;
 use crate::data::member::join::is_open_to_anybody;
-
-use crate::services::users::Users;
+use crate::data::store::Store;
+use crate::services::users::{Users, follow};
 
 /// The polling interval while a new node waits for its peers.
 const LOOK: Duration = Duration::from_millis(50);
@@ -52,16 +52,25 @@ enum Decision {
 pub(crate) async fn check_access(
     io: &Io,
     config: &Config,
-    node: &Node,
+    store: &Store,
     users: &Arc<Users>,
 ) -> Result<(), StartError> {
+    let Some(node) = store.node() else { return Ok(()) };
     let logins = Logins::of(config, users);
     // Founding nodes wait for each other's login policy, so each must publish its own first to avoid a deadlock.
     if node.is_founder() {
         node.publish_access(logins.clone());
     }
     if node.is_access_unchecked() && !mutant!(io, new_node_open) {
-        if let Some((peer, lines)) = closed_peer(io, node, logins.access().anonymous).await {
+        let mut stricter = closed_peer(io, node, logins.access().anonymous).await;
+        // The users may have been shared or changed since this node read the log. A peer does not send shared users, so
+        // copying only its restriction would lock them out.
+        if let Some((peer, _)) = stricter
+            && follow::catch_up_with(users, store, peer).await?
+        {
+            stricter = closed_peer(io, node, logins.access().anonymous).await;
+        }
+        if let Some((peer, lines)) = stricter {
             let is_limited =
                 node.access_of(peer).is_some_and(|it| it.anonymous == Anonymous::Limited);
             let wanted = if is_limited { Anonymous::Limited } else { Anonymous::Refused };

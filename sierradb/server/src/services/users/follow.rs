@@ -1,11 +1,12 @@
 //! Schedules the synchronisation of a node's users with the shared users in the log: at startup, every second, and
 //! before a backup or shutdown.
 
+use std::path::Path;
 use std::sync::Arc;
 
 use sierradb::Feature;
 use sierradb_cluster::{JoinError, Node, PeerAccess, SharedUsers};
-use sierradb_io::{Io, TaskName, mutant};
+use sierradb_io::{Io, NodeId, TaskName, mutant};
 
 use super::UserService;
 use super::apply::Effects;
@@ -49,10 +50,41 @@ pub(crate) async fn settle(users: &Arc<Users>, store: &Store) -> Result<(), Star
         }
         wait_for_users(sharing, is_newcomer).await
     };
+    while_member(node, dir, wait).await
+}
+
+/// Makes a joining node read the shared users again if `peer` has a different copy of them. Returns whether it did.
+///
+/// # Errors
+/// Fails if the node is excluded from its cluster while it waits.
+pub(super) async fn catch_up_with(
+    users: &Arc<Users>,
+    store: &Store,
+    peer: NodeId,
+) -> Result<bool, StartError> {
+    let sharing = Sharing { users, store, effects: &Effects::default() };
+    let Some(node) = store.node().filter(|node| !node.is_founder() && sharing.is_enabled()) else {
+        return Ok(false);
+    };
+    let differs = node.access_of(peer).is_some_and(|it| {
+        matches!(it.shared, SharedUsers::Copy { .. }) && it.shared != users.shared()
+    });
+    if differs {
+        while_member(node, &users.sources.dir, wait_for_users(sharing, true)).await?;
+    }
+    Ok(differs)
+}
+
+/// Runs `wait`, and fails if the node is excluded from its cluster first.
+async fn while_member(
+    node: &Node,
+    dir: &Path,
+    wait: impl Future<Output = Result<(), StartError>>,
+) -> Result<(), StartError> {
     tokio::select! {
         biased; // errors take priority
-        () = node.outrun() => Err(JoinError::Outrun { dir: dir.clone(), node: node.id().0 - 1 }.into()),
-        () = node.removed() => Err(JoinError::Removed { dir: dir.clone(), node: node.id().0 - 1 }.into()),
+        () = node.outrun() => Err(JoinError::Outrun { dir: dir.to_owned(), node: node.id().0 - 1 }.into()),
+        () = node.removed() => Err(JoinError::Removed { dir: dir.to_owned(), node: node.id().0 - 1 }.into()),
         settled = wait => settled,
     }
 }
