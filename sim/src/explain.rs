@@ -44,7 +44,7 @@ impl Topic {
 fn checkers(role: &Role) -> &'static [&'static str] {
     match role {
         Role::Commands(_) => &["commands"],
-        Role::Users(_) => &["users", "rights"],
+        Role::Users(_) => &["users", "rights", "sharing"],
         Role::Members(_) => &["members"],
         Role::Service(_) => &["service"],
         Role::Backup(_) => &["backup", "era"],
@@ -53,7 +53,6 @@ fn checkers(role: &Role) -> &'static [&'static str] {
         Role::Find(_) => &["find", "filter", "conditions", "keys"],
         Role::Groups(_) => &["group"],
         Role::Forget(_) => &["erased", "trimmed", "retention"],
-        Role::Sharing(_) => &["sharing"],
         Role::Order(_) => &["order", "notes"],
     }
 }

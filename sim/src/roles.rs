@@ -25,7 +25,6 @@ mod reply;
 mod scratch;
 mod seat;
 mod service;
-mod sharing;
 pub mod table;
 mod users;
 
@@ -170,7 +169,7 @@ roles! {
     Service in service,
     /// An application that sends every command of the command table.
     Commands in commands,
-    /// An administrator who changes users, and the clients that log in as them.
+    /// Administrators who change separate or shared users, and the clients that log in as them.
     Users in users,
     /// An operator who adds, drains, removes and replaces nodes.
     Members in members,
@@ -186,8 +185,6 @@ roles! {
     Find in find,
     /// An application whose workers share a consumer group.
     Groups in groups,
-    /// Administrators who change the same users through different nodes.
-    Sharing in sharing,
     /// An application whose events are erased, trimmed and retained.
     Forget in forget,
 }

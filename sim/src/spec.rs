@@ -318,8 +318,8 @@ impl RunSpec {
         self.roles.iter().any(|role| matches!(role, Role::Groups(_)))
     }
 
-    /// Returns whether the run has the role `users`, which needs separate users on each node.
-    pub fn has_local_users(&self) -> bool {
+    /// Returns whether the run has the role `users`.
+    pub fn has_users(&self) -> bool {
         self.roles.iter().any(|role| matches!(role, Role::Users(_)))
     }
 
@@ -335,9 +335,12 @@ impl RunSpec {
         self.settings.extra.get(GRACE).and_then(|it| it.parse().ok()).unwrap_or(86_400_000)
     }
 
-    /// Returns whether the run has the role `sharing`.
+    /// Returns whether the run has the role `users`, and the database is new or gets `ACL SHARE` from that role.
     pub fn has_shared_users(&self) -> bool {
-        self.roles.iter().any(|role| matches!(role, Role::Sharing(_)))
+        self.roles.iter().any(|role| {
+            matches!(role, Role::Users(script)
+                if self.settings.is_new_database || script.iter().any(|it| it.step.is_upgrade()))
+        })
     }
 
     /// Returns whether default partition keys come from the part of a stream id in braces.

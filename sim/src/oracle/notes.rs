@@ -168,9 +168,8 @@ pub fn check_manifests(stage: &Stage, is_settled: bool) -> Checked {
 /// Returns whether cluster-wide sharing of ACL users may have been enabled, either by a new cluster's first start or by
 /// a simulated client's `ACL SHARE`.
 fn may_share_users(spec: &RunSpec, machine: &Machine) -> bool {
-    let sends_share =
-        spec.roles.iter().any(|role| matches!(role, Role::Commands(_) | Role::Sharing(_)));
-    is_new_cluster(spec, machine) || (sends_share && !spec.has_local_users())
+    let sends_share = spec.roles.iter().any(|role| matches!(role, Role::Commands(_)));
+    is_new_cluster(spec, machine) || spec.has_shared_users() || (sends_share && !spec.has_users())
 }
 
 /// Returns whether the machine belongs to a new cluster, which enables feature flags at its first start.

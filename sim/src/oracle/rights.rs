@@ -1,8 +1,7 @@
 //! P24: the model of each server's users and their permissions.
 //!
-//! These runs use an upgraded database that never shares its users, so the model has a history for each machine. The
-//! history lists, in order, the user tables that may have been in effect. A reply is correct if it matches a table in
-//! effect at some time between the request and the reply.
+//! The model has a history for each machine, which lists, in order, the user tables that may have been in effect. A
+//! reply is correct if it matches a table in effect at some time between the request and the reply.
 //!
 //! - [`user`], [`rules`], [`needs`] and [`categories`] define what one user may do. They are written from `acl.md`.
 //! - [`file`](mod@file) predicts the reply to a change and the next content of the users file, as `security.md`
@@ -10,6 +9,7 @@
 //! - `history` tracks changes, restarts and new disks. After a restart, the users come from the file on the simulated
 //!   disk, which must hold the last acknowledged change or a later one. A new disk must not allow more anonymous access
 //!   than its cluster.
+//! - `shared` adds each change to the histories of all machines if the users are shared.
 //! - `judge` compares replies with the history.
 
 pub mod categories;
@@ -20,6 +20,7 @@ pub mod needs;
 pub mod passwords;
 mod pattern;
 pub mod rules;
+mod shared;
 pub mod user;
 
 use std::cell::RefCell;

@@ -17,6 +17,9 @@ use crate::violation::{Checked, require};
 /// The names of the users that the model tracks.
 pub const USERS: [&str; 4] = ["team0", "team1", "temp0", "temp1"];
 
+/// The name prefix of other users that only serve to test sharing.
+pub const AUXILIARY: &str = "aux-";
+
 /// Prefix of the `~grant-N` key patterns. Each simulated change adds such a pattern to a user, with a unique `N` that
 /// identifies the change.
 pub const GRANT: &str = "~grant-";
@@ -198,6 +201,13 @@ impl History {
         }
         Ok(())
     }
+}
+
+/// Returns whether a user name or an ACL line belongs to the checks of sharing. The model of permissions ignores these
+/// users, because they change concurrently.
+pub fn is_reserved(text: &str) -> bool {
+    let name = text.strip_prefix("user ").unwrap_or(text);
+    USERS.iter().chain([&AUXILIARY]).any(|start| name.starts_with(start))
 }
 
 #[cfg(test)]

@@ -59,7 +59,7 @@ pub(super) const BUGS: &[Mutant] = &[
     server("repair_keeps_no_copy", "a repair truncates a log without saving the discarded bytes", 400),
     server("half_repair_opens", "a bucket opens although a repair has replaced only some segments", 100),
     server("export_leaks_copies", "a redacted export has the files in `damaged/` unredacted", 100),
-    Mutant { beside: Some(super::RoleKind::Sharing), ..server("export_leaks_users", "an export with payloads has the password hashes of shared users", 60) },
+    Mutant { beside: Some(super::RoleKind::Users), ..server("export_leaks_users", "an export with payloads has the password hashes of shared users", 60) },
     server("recover_keeps_corruption", "`recover` does not verify the entries that it keeps", 250),
     server("recover_keeps_identity", "`recover` leaves the database id unchanged", 40),
 ];

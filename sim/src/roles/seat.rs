@@ -11,7 +11,7 @@ use sierradb_protocol::{ErrorCode, Value};
 use tokio::sync::MutexGuard;
 
 use super::link::{Link, words};
-use super::{members, sharing};
+use super::{members, users};
 use crate::config::Trouble;
 use crate::history::Failure;
 use crate::lane::everything::fleet::{Fleet, Launch, Standing};
@@ -306,10 +306,7 @@ impl Halted<'_> {
         }
         let first = fleet.machine(machine);
         fleet.factor.set(3);
-        let successor = sharing::begin_era(seat, machine);
-        if !successor.has_users {
-            fleet.put_files(machine);
-        }
+        let successor = users::begin_era(seat, machine);
         first.disk_changes.set(first.disk_changes.get() + 1);
         first.standing.set(Standing::Member);
         first.launch.set(Launch::First(fleet.factor.get()));

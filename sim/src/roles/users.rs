@@ -11,7 +11,10 @@
 //! - The stranger sends requests without a login to every machine, including machines that are still joining
 //!   ([`stranger`]).
 //!
-//! The database behaves as after an upgrade, so each node has its own users. The role `sharing` covers shared users.
+//! In half of the runs, each node has its own users, as after an upgrade. In the others the users are shared: the
+//! administrator often changes a user through one node and checks it on another, and a fourth actor changes other users
+//! through several nodes at once ([`sharing`]). Their changes rewrite the users files at any time, so the administrator
+//! edits those only after the faults.
 //!
 //! The administrator never changes the users that the ordinary workload clients and joining nodes log in as, and never
 //! gives unauthenticated clients more access.
@@ -28,6 +31,7 @@ mod revoke;
 mod rules;
 mod scratch;
 mod setup;
+mod sharing;
 mod stranger;
 
 use serde::{Deserialize, Serialize};
@@ -36,13 +40,15 @@ use sierradb_io::Prng;
 use self::admin::Admin;
 use self::connection::{Attempt, Stop};
 use self::logins::Visitor;
+pub(super) use self::sharing::begin_era;
 use self::stranger::Stranger;
 use super::{Script, Seat, Timed, pick};
 use crate::config::Trouble;
-use crate::mutants::{Mutant, server};
+use crate::mutants::{Mutant, server, servers};
 use crate::nemesis::act::{Act, Failing, Moment, Scheduled};
 use crate::spec::RunSpec;
 use crate::violation::Checked;
+use crate::workload::stage::{now_ms, sleep_ms};
 
 #[rustfmt::skip]
 pub(super) const BUGS: &[Mutant] = &[
@@ -68,7 +74,17 @@ pub(super) const BUGS: &[Mutant] = &[
     server("right_login_waits", "wrong passwords hold up a login with the right one", 30),
     Mutant { beside: Some(super::RoleKind::Members), ..server("new_node_open", "a new node serves without a login although its cluster requires one", 200) },
     Mutant { beside: Some(super::RoleKind::Groups), ..server("group_filter_unjudged", "a user can use a group whose filter reaches streams that it may not read", 100) },
+    servers(3, "users_overwritten", "concurrent changes of a user through different nodes overwrite each other", 20),
+    Mutant { beside: Some(super::RoleKind::Members), ..server("serves_before_users", "a joined or restored node serves before it has read the shared users", 60) },
+    servers(3, "remote_revocation_ignored", "a change of users through another node closes no subscription", 30),
 ];
+
+/// How long after the faults the administrator continues its script if users are shared. Without a leader, each step
+/// would wait for its timeout.
+const OVERTIME_MS: u64 = 8_000;
+
+/// The steps that the administrator repeats on shared users once the cluster is healthy.
+const CALM_STEPS: [Kind; 5] = [Kind::Change, Kind::Revoke, Kind::Edit, Kind::Use, Kind::Revoke];
 
 /// How often the unauthenticated client (the stranger) sends a request to each machine.
 const PROBE_MS: u64 = 400;
@@ -121,6 +137,21 @@ enum Kind {
     Login,
     /// Sends a request to every machine without logging in.
     Probe,
+    /// Creates different local users on the nodes of an upgraded database, then sends `ACL SHARE`.
+    Upgrade,
+    /// Administrator `admin` changes a shared user. These administrators run concurrently.
+    Race { admin: u8, user: usize },
+    /// Reads the shared users of every machine after each start, and periodically.
+    Watch,
+    /// Checks that all members have the same shared users once fault injection has ended.
+    Agree,
+}
+
+impl Step {
+    /// Returns whether the step shares the users of an upgraded database.
+    pub(crate) fn is_upgrade(&self) -> bool {
+        self.kind == Kind::Upgrade
+    }
 }
 
 /// The administrator's steps as (kind, probability in eighths that a simulation includes the kind, maximum number of
@@ -142,7 +173,6 @@ const MIX: [(Kind, u64, u64); 13] = [
 ];
 
 pub(super) fn draw(draw: &mut Prng, spec: &mut RunSpec) -> Vec<Script<Step>> {
-    spec.settings.is_new_database = false;
     let closes_later = setup::draw(draw, &mut spec.settings);
     let (faults_ms, favourite) = (spec.settings.faults_ms, draw.below(60));
     let step = |draw: &mut Prng, kind, at_ms| {
@@ -168,6 +198,11 @@ pub(super) fn draw(draw: &mut Prng, spec: &mut RunSpec) -> Vec<Script<Step>> {
     let mut scripts = vec![visitor, stranger.collect()];
     aim_faults(draw, spec, &admin);
     scripts.insert(0, admin);
+    if !spec.settings.extra.contains_key("auth.users_file") && draw.chance(9, 16) {
+        scripts.push(sharing::draw(draw, spec));
+    } else {
+        spec.settings.is_new_database = false;
+    }
     scripts.iter_mut().for_each(|script| script.sort_by_key(|it| it.at_ms));
     scripts
 }
@@ -202,6 +237,9 @@ const DISK_ERRORS: [(Failing, &str); 6] = [
 pub(super) async fn play(seat: &Seat, script: &[Timed<Step>]) -> Checked {
     let admin = Admin::new(seat);
     let (mut visitor, mut stranger) = (Visitor::new(seat), Stranger::new(seat));
+    if admin.is_shared {
+        Box::pin(sharing::play(seat, script)).await?;
+    }
     for Timed { at_ms, step } in script {
         seat.at(*at_ms).await;
         let (machine, draw) = (seat.fleet().member(step.member), &mut Prng::new(step.seed));
@@ -209,10 +247,12 @@ pub(super) async fn play(seat: &Seat, script: &[Timed<Step>]) -> Checked {
         let result = match step.kind {
             Kind::Probe => stranger.probe(draw).await.map_err(Stop::from),
             Kind::Login => visitor.log_in(draw, machine).await,
-            kind => {
-                seat.note("users.step", &[("n", machine as u64 + 1), ("kind", kind as u64)]);
-                administer(&admin, kind, draw, machine).await
+            Kind::Upgrade | Kind::Race { .. } | Kind::Watch | Kind::Agree => continue,
+            Kind::Audit => Box::pin(audit(&admin, draw)).await,
+            _ if admin.is_shared && now_ms() > seat.spec().settings.faults_ms + OVERTIME_MS => {
+                continue;
             }
+            kind => administer(&admin, kind, draw, machine).await,
         };
         match result {
             Ok(()) => seat.stage.count("users: steps"),
@@ -223,13 +263,35 @@ pub(super) async fn play(seat: &Seat, script: &[Timed<Step>]) -> Checked {
     stranger.finish().await
 }
 
+async fn audit(admin: &Admin<'_>, draw: &mut Prng) -> Attempt {
+    let seat = admin.seat;
+    seat.alone().await;
+    if admin.is_shared {
+        seat.healthy_since_ms().ok_or(Stop::Interrupted)?;
+        seat.stage.rights.allow_edits();
+        for kind in CALM_STEPS {
+            let machine = seat.fleet().member(draw.next_u64());
+            if let Err(Stop::Violated(violation)) = administer(admin, kind, draw, machine).await {
+                return Err(violation.into());
+            }
+        }
+    }
+    inspect::audit(admin, draw).await
+}
+
 async fn administer(admin: &Admin<'_>, kind: Kind, draw: &mut Prng, machine: usize) -> Attempt {
+    let seat = admin.seat;
+    while admin.awaits_sharing() && !seat.stage.is_quiet() {
+        sleep_ms(50).await;
+    }
+    seat.note(&format!("users.{kind:?}").to_lowercase(), &[("n", machine as u64 + 1)]);
+    admin.via.set(admin.is_shared.then(|| seat.fleet().member(draw.next_u64())));
     match kind {
         Kind::Change => admin.change_at_random(draw, machine).await,
         Kind::Limits => admin.reach_limit(draw, machine).await,
         Kind::Close => admin.close_all().await,
-        Kind::Edit => edits::edit(admin, draw, machine).await,
-        Kind::Break => edits::break_briefly(admin, draw, machine).await,
+        Kind::Edit if seat.stage.rights.allows_edits() => edits::edit(admin, draw, machine).await,
+        Kind::Break if !admin.is_shared => edits::break_briefly(admin, draw, machine).await,
         Kind::Lookup => inspect::look_up(admin, draw, machine).await,
         Kind::Use => limited::run(admin, draw, machine).await,
         Kind::Revoke => revoke::run(admin, draw, machine).await,
@@ -239,7 +301,6 @@ async fn administer(admin: &Admin<'_>, kind: Kind, draw: &mut Prng, machine: usi
         Kind::BrokenStart => scratch::start_broken(admin, draw, machine).await,
         Kind::SameId => scratch::read_same_id(admin.seat, draw).await,
         Kind::Share => scratch::share_file(admin.seat, draw).await,
-        Kind::Audit => inspect::audit(admin, draw).await,
-        Kind::Login | Kind::Probe => Ok(()),
+        _ => Ok(()),
     }
 }

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use super::rules::{MAX_RULES, check_name};
 use super::user::User;
 use crate::disks::DIR;
+use crate::oracle::sharing::{is_reserved, stored::stamp};
 use crate::spec::Settings;
 
 /// Maximum number of users in a file.
@@ -112,7 +113,7 @@ impl Document {
         Self { lines: vec![Line::comment(FIRST_COMMENT)] }
     }
 
-    fn parse(text: &str) -> Result<Self, String> {
+    pub(super) fn parse(text: &str) -> Result<Self, String> {
         let texts = text.trim_start_matches('\u{feff}').lines().flat_map(|it| it.split('\r'));
         let (mut lines, mut names, mut is_copy) = (Vec::new(), BTreeMap::new(), false);
         for (number, text) in (1..).zip(texts) {
@@ -204,7 +205,13 @@ impl Setup {
         let mut stored = Document::parse(text)?;
         let is_fixed = |line: &Line| line.name().is_some_and(|name| self.fixed.contains_key(name));
         stored.lines.retain(|line| !(line.is_copy && is_fixed(line)));
-        match stored.lines.iter().find(|line| is_fixed(line)).and_then(Line::name) {
+        // In a copy of the shared users, `auth.users` takes precedence.
+        match stored
+            .lines
+            .iter()
+            .find(|line| is_fixed(line) && stamp(text).is_none())
+            .and_then(Line::name)
+        {
             Some(name) => Err(format!("user {name} is defined in both auth.users and")),
             None => Ok(stored),
         }
@@ -213,12 +220,18 @@ impl Setup {
     /// Returns a server's effective users: the users in the file `stored`, combined with the `auth` settings.
     pub fn users(&self, stored: &Document) -> Table {
         let mut users: Table = stored.users().cloned().chain(self.fixed.clone()).collect();
+        users.retain(|name, _| !is_reserved(name));
         let default = users.entry("default".to_owned()).or_insert_with(|| self.first_default());
         if self.password.is_some() {
             (default.hashes, default.has_nopass) = (Vec::new(), false);
             default.setting.clone_from(&self.password);
         }
         users
+    }
+
+    /// Returns whether a line of `ACL LIST` describes a user of `auth.users`.
+    pub fn is_fixed(&self, line: &str) -> bool {
+        line.split(' ').nth(1).is_some_and(|name| self.fixed.contains_key(name))
     }
 
     fn first_default(&self) -> User {

@@ -9,6 +9,7 @@ use std::rc::Rc;
 use super::Rights;
 use super::file::{Anonymous, Change, Document, Setup, Table, list};
 use super::passwords::without_salts;
+use super::shared::Shared;
 use crate::lane::everything::fleet::{Machine, Standing};
 use crate::violation::{Checked, Violation, require};
 use crate::workload::stage::{Stage, now_ms, now_us};
@@ -18,7 +19,9 @@ const SKEW_MS: u64 = 20;
 
 #[derive(Debug)]
 pub(super) struct Model {
-    setup: Rc<Setup>,
+    pub(super) setup: Rc<Setup>,
+    /// `None` if each node has its own users.
+    pub(super) shared: Option<Shared>,
     pub(super) servers: Vec<Server>,
     /// Every user list that any machine may have had, or `None` if unknown. A new node that copies its users from the
     /// cluster must get one of these lists.
@@ -68,6 +71,7 @@ pub struct Watch {
 pub struct Pending {
     machine: usize,
     boot: u64,
+    era: usize,
     before: (Document, Rc<Table>),
     writes: bool,
     /// The predicted users file and number of deleted users, or a substring of the predicted error.
@@ -105,14 +109,38 @@ impl Server {
     }
 
     /// Ends the periods of all current user tables, and starts a new period with `users`.
-    fn replace(&mut self, users: Option<Rc<Table>>) {
+    pub(super) fn replace(&mut self, users: Option<Rc<Table>>) {
+        self.end_spans();
+        self.allow(users);
+    }
+
+    pub(super) fn end_spans(&mut self) {
         self.spans.iter_mut().skip(self.current).for_each(|span| span.until_ms = now_ms());
         self.current = self.spans.len();
+    }
+
+    /// Adds `users` to the tables that may be in effect.
+    pub(super) fn allow(&mut self, users: Option<Rc<Table>>) {
         self.spans.push(Span { users, until_ms: u64::MAX });
+    }
+
+    pub(super) fn has_started(&self) -> bool {
+        self.disk.is_some()
     }
 }
 
 impl Model {
+    fn stored(&self, machine: usize) -> Option<Document> {
+        self.shared.as_ref().map_or(&self.servers.get(machine)?.stored, |it| &it.stored).clone()
+    }
+
+    fn file(&self, stage: &Stage, machine: usize) -> Option<Vec<u8>> {
+        match self.shared.as_ref().filter(|it| !it.allows_edits) {
+            Some(shared) => shared.stored.as_ref().map(|it| it.text().into_bytes()),
+            None => stage.fleet.machine(machine).host.current_image(&self.setup.path),
+        }
+    }
+
     fn add_source(&mut self, users: &Table) {
         let users = list(users);
         if let Some(sources) = self.sources.as_mut().filter(|it| !it.contains(&users)) {
@@ -139,6 +167,11 @@ impl Model {
     /// Loads a serving machine's users from its users file, and checks them against the changes acknowledged so far.
     fn load(&mut self, stage: &Stage, number: usize) -> Checked {
         let (machine, floor) = (stage.fleet.machine(number), self.floor(stage));
+        if let Some((shared, server)) = self.shared.as_mut().zip(self.servers.get_mut(number)) {
+            (server.boot, server.disk) = (machine.host.boots(), Some(machine.disk_changes.get()));
+            shared.start(stage, server);
+            return Ok(());
+        }
         let stored = self.setup.read(machine.host.current_image(&self.setup.path).as_deref());
         let stored = stored.map_err(|cause| {
             Violation::new("rights", "invalid-file", format!("{} serves: {cause}", machine.name))
@@ -185,13 +218,13 @@ impl Model {
 
     /// Reloads the model's users for machine `number` if its server has restarted. Returns whether the model is up to
     /// date with that machine's latest boot.
-    fn refresh(&mut self, stage: &Stage, number: usize) -> bool {
+    pub(super) fn refresh(&mut self, stage: &Stage, number: usize) -> bool {
         let machine = stage.fleet.machine(number);
         let is_current = |model: &Self| {
             model
                 .servers
                 .get(number)
-                .is_some_and(|it| it.disk.is_some() && it.boot == machine.host.boots())
+                .is_some_and(|it| it.has_started() && it.boot == machine.host.boots())
         };
         if !is_current(self)
             && machine.is_serving()
@@ -236,7 +269,11 @@ impl Rights {
             let file = sources.first().filter(|_| settings.files.contains_key(&setup.path));
             let own = file.map(|own| vec![own.clone(), own.iter().map(closed).collect()]);
             sources.extend(sources.first().map(|own| own.iter().map(closed).collect()));
+            // A node that joins before `ACL SHARE` has no users file, unless it needs one to restrict access.
+            let first = tables.into_iter().take(if settings.is_new_database { 1 } else { 2 });
+            let first = first.filter(|it| Anonymous::of(it) == first_access);
             Model {
+                shared: stage.fleet.spec.has_shared_users().then(|| Shared::new(first)),
                 servers: stage.fleet.machines.iter().map(|_| Server::default()).collect(),
                 sources: Some(sources),
                 own: own.unwrap_or_default(),
@@ -266,9 +303,20 @@ impl Rights {
         self.with(stage, machine, |model| model.servers.get(machine)?.certain())
     }
 
-    /// Returns the users file as `machine` last read or wrote it.
+    /// Returns the users file as `machine` last read or wrote it, or the newest shared users.
     pub fn stored(&self, stage: &Stage, machine: usize) -> Option<Document> {
-        self.with(stage, machine, |model| model.servers.get(machine)?.stored.clone())
+        self.with(stage, machine, |model| model.stored(machine))
+    }
+
+    /// Returns the users file to which `machine` applies its next change. A node updates its copy of the shared users
+    /// first, so this may differ from the file on its disk.
+    pub fn file(&self, stage: &Stage, machine: usize) -> Option<Vec<u8>> {
+        self.model.borrow().as_ref()?.file(stage, machine)
+    }
+
+    /// Returns the anonymous access that the run's initial settings allow.
+    pub fn first_access(&self) -> Anonymous {
+        self.model.borrow().as_ref().map_or(Anonymous::Unlimited, |it| it.first_access)
     }
 
     /// Returns the current position in the history of the users of `machine`.
@@ -290,27 +338,55 @@ impl Rights {
     /// Records that `change` is sent to `machine` now, and predicts its result. `None` if the machine's users are unknown.
     pub fn changing(&self, stage: &Stage, machine: usize, change: &Change) -> Option<Pending> {
         self.with(stage, machine, |model| {
-            let file = stage.fleet.machine(machine).host.current_image(&model.setup.path);
+            let (file, known) = (model.file(stage, machine), model.stored(machine)?);
             let server = model.servers.get_mut(machine)?;
-            let (boot, before) = (server.boot, (server.stored.clone()?, server.certain()?));
+            let (boot, before) = (server.boot, (known, server.certain()?));
             let expected = model.setup.apply(&before.0, file.as_deref(), change);
-            if let Ok((stored, _)) = &expected {
+            if let Some(shared) = &mut model.shared {
+                let users = expected.as_ref().ok().map(|(stored, _)| model.setup.users(stored));
+                shared.propose(&mut model.servers, users);
+            } else if let Ok((stored, _)) = &expected {
                 let users = Rc::new(model.setup.users(stored));
-                server.spans.push(Span { users: Some(Rc::clone(&users)), until_ms: u64::MAX });
+                server.allow(Some(Rc::clone(&users)));
                 server.durable.iter_mut().for_each(|all| all.push(Rc::clone(&users)));
                 model.add_source(&users);
             }
-            Some(Pending { machine, boot, before, writes: *change != Change::Load, expected })
+            Some(Pending {
+                machine,
+                boot,
+                era: stage.era(),
+                before,
+                writes: *change != Change::Load,
+                expected,
+            })
         })
     }
 
-    /// Records the outcome of a request to change users.
+    /// Records the outcome of a request to change users. An acknowledged change of shared users must be in effect on
+    /// the machines in `reached`.
     ///
     /// # Errors
     /// Fails if an acknowledged change is not durable.
-    pub fn changed(&self, stage: &Stage, pending: Pending, ending: Ending) -> Checked {
+    pub fn changed(
+        &self,
+        stage: &Stage,
+        pending: Pending,
+        ending: Ending,
+        reached: &[usize],
+    ) -> Checked {
         let mut model = self.model.borrow_mut();
         let Some(model) = model.as_mut() else { return Ok(()) };
+        if model.shared.is_some() {
+            let has_restarted = stage.fleet.machine(pending.machine).host.boots() != pending.boot;
+            match (ending, pending.expected) {
+                // The reply says nothing about a later process or database.
+                _ if has_restarted || pending.era != stage.era() => {}
+                (Ending::Acknowledged, Ok((stored, _))) => model.agree(stage, stored, reached),
+                (Ending::Refused, Err(_)) => model.agree(stage, pending.before.0, &[]),
+                _ => {}
+            }
+            return Ok(());
+        }
         let server = model.servers.get_mut(pending.machine).filter(|it| it.boot == pending.boot);
         let Some(server) = server else { return Ok(()) };
         let (Ending::Acknowledged, Ok((stored, _))) = (ending, pending.expected) else {

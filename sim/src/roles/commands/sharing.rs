@@ -1,4 +1,4 @@
-//! Checks the reply to `ACL SHARE`. The `sharing` role checks the command's effect on users.
+//! Checks the reply to `ACL SHARE`. The `users` role checks the command's effect on users.
 
 use sierradb_protocol::{ErrorCode, Value};
 

@@ -175,10 +175,8 @@ impl Client<'_> {
             Ok(AnyCommand::ERetain(ERetain::Set(_))) => {}
             Ok(AnyCommand::EWrite(write)) => self.write(draw, request, &write),
             Ok(AnyCommand::EGroup(EGroup::Create(_))) if !self.seat.spec().has_groups() => {}
-            // Skip `ACL SHARE` if the `users` or `sharing` role is active, because it could replace the users that they
-            // model.
-            Ok(AnyCommand::AclShare(_))
-                if self.seat.spec().has_local_users() || self.seat.spec().has_shared_users() => {}
+            // Skip `ACL SHARE` if the `users` role is active, because it could replace the users that the role models.
+            Ok(AnyCommand::AclShare(_)) if self.seat.spec().has_users() => {}
             // Skip `EGROUP` for users with restricted permissions. Their access depends on the group's filter, which
             // the permissions model does not track.
             Ok(AnyCommand::EGroup(_))

@@ -3,22 +3,28 @@
 //! Only one change is in flight at a time. If its reply is lost, the administrator's next connection to that machine
 //! kills the old connection and sends `ACL SAVE`. After that the change has either happened or can no longer happen,
 //! and the users file shows which.
+//!
+//! A change of shared users can also wait in the log of a former leader. So instead of `ACL SAVE`, the administrator
+//! sends a *fence*: a change of an unrelated user, after which the earlier append has the wrong expected version.
 
+use std::cell::Cell;
 use std::rc::Rc;
 
 use bytes::Bytes;
 use sierradb_io::Prng;
 use sierradb_protocol::{ErrorCode, Value};
 
-use super::connection::{Abandoned, Attempt, Connection, Stop};
+use super::connection::{Abandoned, Attempt, ClientId, Connection, Stop};
 use super::setup::{JOINER, LIMITED_DEFAULT, ROOT};
+use super::sharing::{self, Sent};
 use super::{inspect, rules};
 use crate::config::Trouble;
 use crate::disks::DIR;
 use crate::oracle::rights::file::{Anonymous, Change, Document, Setup, Table};
 use crate::oracle::rights::passwords::PASSWORDS;
 use crate::oracle::rights::{Ending, Pending};
-use crate::roles::reply::ok;
+use crate::oracle::sharing::AUXILIARY;
+use crate::roles::reply::{items, ok, text};
 use crate::roles::{Seat, words};
 use crate::violation::{Checked, Violation, require};
 use crate::workload::stage::now_ms;
@@ -28,6 +34,12 @@ use crate::workload::stage::now_ms;
 pub(super) struct Admin<'a> {
     pub(super) seat: &'a Seat,
     pub(super) setup: Rc<Setup>,
+    /// Whether the run shares its users.
+    pub(super) is_shared: bool,
+    /// The machine through which the current step changes shared users.
+    pub(super) via: Cell<Option<usize>>,
+    /// The connection whose change got no reply, until a fence has followed it.
+    unanswered: Cell<Option<ClientId>>,
     abandoned: Abandoned,
 }
 
@@ -38,13 +50,47 @@ pub(super) fn marker_path() -> String {
 
 impl<'a> Admin<'a> {
     pub(super) fn new(seat: &'a Seat) -> Self {
-        Self { seat, setup: seat.stage.rights.begin(&seat.stage), abandoned: Rc::default() }
+        Self {
+            seat,
+            setup: seat.stage.rights.begin(&seat.stage),
+            is_shared: seat.spec().has_shared_users(),
+            via: Cell::new(None),
+            unanswered: Cell::new(None),
+            abandoned: Rc::default(),
+        }
+    }
+
+    /// Returns whether `ACL SHARE` is still to come, and could replace the users.
+    pub(super) fn awaits_sharing(&self) -> bool {
+        self.is_shared && !self.seat.stage.sharing.borrow().has_begun()
     }
 
     /// Connects to `machine` with all permissions. Also kills abandoned connections and resolves unanswered changes, so
     /// that the machine's users are known exactly.
     pub(super) async fn visit(&self, machine: usize) -> Attempt<Connection> {
-        let (stage, login) = (&self.seat.stage, self.seat.stage.login.as_ref());
+        if self.is_shared {
+            let is_elsewhere = |old: &ClientId| {
+                let host = &self.seat.fleet().machine(old.machine).host;
+                old.machine != machine && host.is_up() && host.boots() == old.boot
+            };
+            // Only the node that may still be retrying a change can order the fence after it.
+            if let Some(old) = self.unanswered.get().filter(is_elsewhere) {
+                self.resolve(&mut self.connect(old.machine).await?).await?;
+            }
+            // A change could permit a harmful request that is still on its way to another node.
+            let abandoned = self.abandoned.borrow().clone();
+            for old in abandoned.into_iter().filter(is_elsewhere) {
+                self.connect(old.machine).await?;
+            }
+        }
+        let mut connection = self.connect(machine).await?;
+        self.resolve(&mut connection).await?;
+        Ok(connection)
+    }
+
+    /// Connects to `machine` with all permissions, and kills the connections that were abandoned there.
+    async fn connect(&self, machine: usize) -> Attempt<Connection> {
+        let login = self.seat.stage.login.as_ref();
         if !self.seat.fleet().machine(machine).is_serving() {
             return Err(Stop::Interrupted);
         }
@@ -57,14 +103,37 @@ impl<'a> Admin<'a> {
             }
             self.abandoned.borrow_mut().retain(|it| *it != old);
         }
-        if stage.rights.users(stage, machine).is_none() {
-            if connection.ask("ACL SAVE").await? != ok() || !self.is_current(&connection) {
+        Ok(connection)
+    }
+
+    /// Makes sure that the model knows the users of the server of `visit`, and that no earlier change can alter them.
+    async fn resolve(&self, visit: &mut Connection) -> Attempt {
+        let (seat, stage, machine) = (self.seat, &self.seat.stage, visit.client.machine);
+        if self.awaits_sharing() {
+            return Err(Stop::Interrupted);
+        }
+        if stage.rights.users(stage, machine).and(stage.rights.stored(stage, machine)).is_some() {
+            return Ok(());
+        }
+        if !self.is_shared {
+            if visit.ask("ACL SAVE").await? != ok() || !self.is_current(visit) {
                 return Err(Stop::Interrupted);
             }
             stage.count("users: unknown outcomes resolved");
-            stage.rights.saved(stage, machine)?;
+            return Ok(stage.rights.saved(stage, machine)?);
         }
-        Ok(connection)
+        let (sent, fence) =
+            (Sent::now(seat, machine), format!("ACL SETUSER {AUXILIARY}fence reset ~{}", now_ms()));
+        if sharing::request(seat, &mut visit.link, &fence).await? != Ending::Acknowledged {
+            return Err(Stop::Interrupted);
+        }
+        let lines: Vec<String> = items(&visit.ask("ACL LIST").await?).iter().map(text).collect();
+        if lines.is_empty() || !self.is_current(visit) {
+            return Err(Stop::Interrupted);
+        }
+        self.unanswered.set(None);
+        stage.count("users: fences");
+        Ok(stage.rights.fenced(stage, &lines, &sent.reached(seat))?)
     }
 
     /// Opens a second connection to `visit`'s server, logged in as the user `name`. Interrupts the step if none of the
@@ -100,9 +169,9 @@ impl<'a> Admin<'a> {
         users.filter(|_| self.is_current(connection)).ok_or(Stop::Interrupted)
     }
 
-    /// Reads the current users file of the server that `connection` is connected to.
+    /// Returns the users file to which the server of `connection` applies its next change.
     pub(super) fn file(&self, connection: &Connection) -> Option<Vec<u8>> {
-        self.seat.fleet().machine(connection.client.machine).host.current_image(&self.setup.path)
+        self.seat.stage.rights.file(&self.seat.stage, connection.client.machine)
     }
 
     /// Returns whether applying `change` to the users file `file` keeps the logins and anonymous access that other
@@ -156,31 +225,55 @@ impl<'a> Admin<'a> {
         if is_done { Ok(()) } else { Err(Stop::Interrupted) }
     }
 
-    /// Sends a user change and checks the reply. Returns whether the change was acknowledged.
+    /// Changes the users of the server of `connection`, possibly through another node. Returns whether the change was
+    /// acknowledged.
     pub(super) async fn change(
         &self,
         connection: &mut Connection,
         change: &Change,
     ) -> Attempt<bool> {
+        let is_other =
+            |it: &usize| *it != connection.client.machine && connection.user != rules::OWN_USER;
+        let Some(via) = self.via.get().filter(is_other) else {
+            return self.send(connection, change).await;
+        };
+        let mut other = Box::pin(self.visit(via)).await?;
+        // The change was chosen for the users of this server, which a restore may have replaced meanwhile.
+        self.users(connection)?;
+        let is_done = self.send(&mut other, change).await?;
+        self.resolve(connection).await?;
+        self.seat.stage.count("users: changes through another node");
+        Ok(is_done)
+    }
+
+    /// Sends a user change and checks the reply. Returns whether the change was acknowledged.
+    async fn send(&self, connection: &mut Connection, change: &Change) -> Attempt<bool> {
         let (stage, number) = (&self.seat.stage, connection.client.machine);
         self.users(connection)?;
         let pending = stage.rights.changing(stage, number, change).ok_or(Stop::Interrupted)?;
         let (machine, sent_ms) = (stage.fleet.machine(number), now_ms());
         let had_marker = machine.host.current_image(marker_path()).is_some();
+        let sent = Sent::now(self.seat, number);
         connection.send(&[request(change)]).await;
         let reply = connection.reply().await.ok();
+        self.unanswered.set(reply.is_none().then_some(connection.client));
         let is_calm = machine.calm_since_ms().is_some_and(|since| since < sent_ms);
         let ending = match &reply {
+            Some(reply) if self.is_shared && sent.excuse(self.seat, reply)?.is_some() => {
+                Ending::Unknown
+            }
             Some(reply) => self.judge(change, &pending, reply, is_calm)?,
             None => Ending::Unknown,
         };
         if let (Ending::Acknowledged, Ok((stored, _))) = (ending, &pending.expected) {
             stage.count("users: changes");
-            if is_calm && self.is_current(connection) {
+            // With `auth.password`, `ACL LIST` does not reveal whether the shared users define `default`.
+            let knows_default = !self.is_shared || self.setup.password.is_none();
+            if is_calm && knows_default && self.is_current(connection) {
                 self.check_marker(number, stored, had_marker)?;
             }
         }
-        stage.rights.changed(stage, pending, ending)?;
+        stage.rights.changed(stage, pending, ending, &sent.reached(self.seat))?;
         match ending {
             Ending::Unknown => Err(Stop::Interrupted),
             ending => Ok(ending == Ending::Acknowledged),

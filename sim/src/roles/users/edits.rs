@@ -24,6 +24,8 @@ pub(super) fn put(admin: &Admin<'_>, visit: &Connection, bytes: &[u8]) -> Attemp
     admin.users(visit)?;
     stage.fleet.machine(machine).host.put_file(&admin.setup.path, bytes);
     stage.rights.edited(stage, machine, false);
+    // Only this node can apply the edit.
+    admin.via.set(None);
     stage.count("users: edits");
     Ok(())
 }
@@ -56,6 +58,10 @@ pub(super) async fn edit(admin: &Admin<'_>, draw: &mut Prng, machine: usize) -> 
     put(admin, &visit, text.as_bytes())?;
     if draw.chance(5, 6) && admin.is_safe(&visit, file, &change) {
         admin.change(&mut visit, &change).await?;
+    }
+    if admin.is_shared {
+        // The model does not track an edit that waits while other nodes change the users.
+        admin.change(&mut visit, &Change::Save).await?;
     }
     inspect::compare(admin, &mut visit, draw).await
 }

@@ -15,6 +15,7 @@ use crate::oracle::rights::file::{Anonymous, Change, Table, list};
 use crate::oracle::rights::needs::{Need, name_of, needs};
 use crate::oracle::rights::passwords::without_salts;
 use crate::oracle::rights::user::User;
+use crate::oracle::sharing::is_reserved;
 use crate::roles::reply::{bulk, field, items, ok, text};
 use crate::roles::words;
 use crate::violation::{Checked, require};
@@ -56,7 +57,7 @@ async fn expect_all(visit: &mut Connection, checks: Vec<(Vec<Bytes>, Value)>) ->
     let (requests, expected): (Vec<_>, Vec<_>) = checks.into_iter().unzip();
     visit.send(&requests).await;
     for (request, expected) in requests.iter().zip(expected) {
-        let reply = unsalted(visit.reply().await?);
+        let reply = predictable(visit.reply().await?);
         let code = name_of(request).unwrap_or_default().replace('|', "-");
         require(reply == expected, "rights", &code, || {
             format!("{request:?} got {reply:?}, but the model has {expected:?}")
@@ -65,12 +66,15 @@ async fn expect_all(visit: &mut Connection, checks: Vec<(Vec<Bytes>, Value)>) ->
     Ok(())
 }
 
-fn unsalted(value: Value) -> Value {
+/// Removes what the model cannot predict: salts, and the users that change concurrently.
+fn predictable(value: Value) -> Value {
     match value {
         Value::Bulk(_) => bulk(without_salts(&text(&value))),
-        Value::Array(items) => Value::Array(items.into_iter().map(unsalted).collect()),
+        Value::Array(items) => Value::Array(
+            items.into_iter().filter(|it| !is_reserved(&text(it))).map(predictable).collect(),
+        ),
         Value::Map(all) => {
-            Value::Map(all.into_iter().map(|(key, it)| (key, unsalted(it))).collect())
+            Value::Map(all.into_iter().map(|(key, it)| (key, predictable(it))).collect())
         }
         other => other,
     }
@@ -156,7 +160,6 @@ pub(super) async fn look_up(admin: &Admin<'_>, draw: &mut Prng, machine: usize) 
 
 /// After the faults, checks every member's users, and the `anonymous` and `users_digest` fields of `ECLUSTER NODES`.
 pub(super) async fn audit(admin: &Admin<'_>, draw: &mut Prng) -> Attempt {
-    admin.seat.alone().await;
     let mut visits = Vec::new();
     for machine in admin.seat.members() {
         let mut visit = admin.visit(machine).await?;
@@ -164,7 +167,9 @@ pub(super) async fn audit(admin: &Admin<'_>, draw: &mut Prng) -> Attempt {
         visits.push(visit);
     }
     let [first, second, ..] = visits.as_mut_slice() else { return Ok(()) };
-    make_similar(admin, draw, first, second).await?;
+    if !admin.is_shared {
+        make_similar(admin, draw, first, second).await?;
+    }
     sleep_ms(PUBLISH_MS).await;
     let nodes = first.ask("ECLUSTER NODES").await?;
     let mut rows = Vec::new();

@@ -154,7 +154,7 @@ fn draw_change(admin: &Admin<'_>, draw: &mut Prng, visit: &Connection) -> Attemp
     Ok(match draw.below(8) {
         0 => Change::Delete(vec![OWN_USER.to_owned()]),
         1 => Change::Set(OWN_USER.to_owned(), rules::increments(draw)),
-        2 => {
+        2 if admin.seat.stage.rights.allows_edits() => {
             let mut lines = edits::lines_of(admin.file(visit).as_deref());
             edits::remove_user(&mut lines, OWN_USER);
             let other = format!("user {OWN_USER} {}", pick(draw, &DEFINITIONS));

@@ -103,7 +103,9 @@ impl Effects {
         let has_lost = |name: &&String| {
             before.get(*name).is_some_and(|was| after.get(*name).is_none_or(|now| !now.covers(was)))
         };
-        let losers: Vec<_> = names.into_iter().filter(has_lost).collect();
+        let is_ignored =
+            own.is_none() && mutant!(service.coordinator.io, remote_revocation_ignored);
+        let losers: Vec<_> = names.into_iter().filter(|it| has_lost(it) && !is_ignored).collect();
         for client in service.clients.matching(&Filter { except: own, ..Filter::default() }) {
             let is_over = client.named(|it| {
                 is_gone(&it.user) || losers.iter().any(|name| it.lasting.contains(*name))

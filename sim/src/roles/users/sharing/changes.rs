@@ -5,6 +5,7 @@ use sierradb_protocol::{ErrorCode, Value};
 
 use super::watch;
 use crate::config::Trouble;
+use crate::oracle::rights::Ending;
 use crate::oracle::sharing::{Change, Effect, GRANT, Grants, USERS, Via, View, stored};
 use crate::roles::{Link, Seat};
 use crate::violation::{Checked, Violation, require};
@@ -23,12 +24,62 @@ pub(super) enum Kind {
     Delete,
 }
 
-/// The outcome of a request.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Ending {
-    Acknowledged,
-    Refused,
-    Unknown,
+/// The circumstances in which a change of users was sent.
+#[derive(Debug, Clone, Copy)]
+pub(in crate::roles::users) struct Sent {
+    machine: usize,
+    at_ms: u64,
+    healthy_ms: Option<u64>,
+}
+
+impl Sent {
+    pub(in crate::roles::users) fn now(seat: &Seat, machine: usize) -> Self {
+        Self { machine, at_ms: now_ms(), healthy_ms: watch::healthy_since_ms(seat) }
+    }
+
+    fn is_healthy(self, seat: &Seat) -> bool {
+        self.healthy_ms.is_some() && self.healthy_ms == watch::healthy_since_ms(seat)
+    }
+
+    /// Returns the machines that must have applied the change if it is acknowledged now.
+    pub(in crate::roles::users) fn reached(self, seat: &Seat) -> Vec<usize> {
+        let is_announced = self.is_healthy(seat) && now_ms() < self.at_ms + watch::TICK_MS;
+        if is_announced { seat.members() } else { vec![self.machine] }
+    }
+
+    /// Returns the outcome of a failed change, or `None` if no fault explains the reply.
+    pub(in crate::roles::users) fn excuse(
+        self,
+        seat: &Seat,
+        reply: &Value,
+    ) -> Result<Option<Ending>, Violation> {
+        let Value::Error { code, text } = reply else { return Ok(None) };
+        let is_calm =
+            seat.fleet().machine(self.machine).calm_since_ms().is_some_and(|it| it < self.at_ms);
+        let may_fail = matches!(seat.stage.world.trouble, Trouble::Errors | Trouble::Full);
+        Ok(match code {
+            ErrorCode::TryAgain if seat.may_be_unconfirmed(text) => Some(Ending::Unknown),
+            _ if self.is_healthy(seat) => None,
+            ErrorCode::Err if text.ends_with("kept changing the users; retry") => {
+                Some(Ending::Refused)
+            }
+            ErrorCode::Err if text.ends_with("the server is shutting down") => {
+                Some(Ending::Unknown)
+            }
+            // After a disk error, the users file may contain the change although the server has not applied it.
+            ErrorCode::Err => {
+                (may_fail && !is_calm && text.contains('/')).then_some(Ending::Unknown)
+            }
+            ErrorCode::TryAgain | ErrorCode::ClusterDown | ErrorCode::Timeout => {
+                Some(Ending::Unknown)
+            }
+            ErrorCode::MisConf | ErrorCode::WriteErr => may_fail.then_some(Ending::Unknown),
+            ErrorCode::ReadErr => {
+                seat.stage.world.read_failed(None, text).map(|()| Some(Ending::Unknown))?
+            }
+            _ => None,
+        })
+    }
 }
 
 /// Identifies the server process that currently runs on a machine.
@@ -104,46 +155,22 @@ pub(super) async fn send(
 }
 
 /// Sends a request that changes users.
-pub(super) async fn request(seat: &Seat, link: &mut Link, line: &str) -> Result<Ending, Violation> {
-    let (healthy_ms, sent_ms) = (watch::healthy_since_ms(seat), now_ms());
+pub(in crate::roles::users) async fn request(
+    seat: &Seat,
+    link: &mut Link,
+    line: &str,
+) -> Result<Ending, Violation> {
+    let sent = Sent::now(seat, link.machine);
     let patience_ms = if seat.stage.is_quiet() { CALM_PATIENCE_MS } else { PATIENCE_MS };
     let reply = link.ask_within(line, patience_ms).await;
-    let is_healthy = healthy_ms.is_some() && healthy_ms == watch::healthy_since_ms(seat);
-    let is_calm = seat.fleet().machine(link.machine).calm_since_ms().is_some_and(|it| it < sent_ms);
-    let may_fail = matches!(seat.stage.world.trouble, Trouble::Errors | Trouble::Full);
     let ending = match &reply {
         Some(Value::Simple(text)) if text == "OK" => Some(Ending::Acknowledged),
         Some(Value::Integer(0 | 1)) if line.contains("DELUSER") => Some(Ending::Acknowledged),
-        Some(Value::Error { code: ErrorCode::TryAgain, text }) if seat.may_be_unconfirmed(text) => {
-            Some(Ending::Unknown)
-        }
-        None if !seat.stage.is_quiet() => Some(Ending::Unknown),
-        _ if is_healthy => None,
-        None => Some(Ending::Unknown),
-        Some(Value::Error { code, text }) => match code {
-            ErrorCode::Err if text.ends_with("kept changing the users; retry") => {
-                Some(Ending::Refused)
-            }
-            ErrorCode::Err if text.ends_with("the server is shutting down") => {
-                Some(Ending::Unknown)
-            }
-            // After a disk error, the users file may contain the change although the server has not applied it.
-            ErrorCode::Err => {
-                (may_fail && !is_calm && text.contains('/')).then_some(Ending::Unknown)
-            }
-            ErrorCode::TryAgain | ErrorCode::ClusterDown | ErrorCode::Timeout => {
-                Some(Ending::Unknown)
-            }
-            ErrorCode::MisConf | ErrorCode::WriteErr => may_fail.then_some(Ending::Unknown),
-            ErrorCode::ReadErr => {
-                seat.stage.world.read_failed(None, text).map(|()| Some(Ending::Unknown))?
-            }
-            _ => None,
-        },
-        Some(_) => None,
+        Some(reply) => sent.excuse(seat, reply)?,
+        None => (!seat.stage.is_quiet() || !sent.is_healthy(seat)).then_some(Ending::Unknown),
     };
     ending.ok_or_else(|| {
-        let detail = format!("{line} to n{} at {sent_ms} ms got {reply:?}", link.machine + 1);
+        let detail = format!("{line} to n{} at {} ms got {reply:?}", link.machine + 1, sent.at_ms);
         Violation::new("sharing", "refused", detail)
     })
 }

@@ -8,6 +8,7 @@ use sierradb_protocol::{ErrorCode, Value};
 use super::changes::via;
 use crate::config::Trouble;
 use crate::lane::everything::fleet::{Launch, Standing};
+use crate::oracle::rights::file::Anonymous;
 use crate::oracle::sharing::{Change, View};
 use crate::roles::reply::text;
 use crate::roles::{Seat, words};
@@ -28,7 +29,7 @@ const OVERTIME_MS: u64 = 20_000;
 
 /// How long a user change waits for the other nodes to apply it. Also the interval at which each node reads the users
 /// from the log.
-const TICK_MS: u64 = 1_000;
+pub(super) const TICK_MS: u64 = 1_000;
 
 /// Returns the start of the current fault-free period, or `None` if a fault could excuse an error.
 pub(super) fn healthy_since_ms(seat: &Seat) -> Option<u64> {
@@ -79,9 +80,14 @@ pub(super) async fn look(seat: &Seat, machine: usize) -> Result<Option<Vec<Strin
         return Ok(None);
     }
     let is_closed = matches!(replies.first(), Some(Value::Error { code: ErrorCode::NoAuth, .. }));
-    require(is_closed == seat.stage.login.is_some(), "sharing", "access", || {
-        format!("{} replies {replies:?} to a client without a login", own.name)
-    })?;
+    let access = seat.stage.rights.first_access();
+    let closes_later = access == Anonymous::Unlimited && seat.stage.login.is_some();
+    require(
+        closes_later || is_closed == (access == Anonymous::Refused),
+        "sharing",
+        "access",
+        || format!("{} replies {replies:?} to a client without a login", own.name),
+    )?;
     let Some(Value::Array(lines)) = replies.last() else {
         return Err(Violation::new(
             "sharing",

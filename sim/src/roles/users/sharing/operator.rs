@@ -5,10 +5,11 @@ use std::collections::BTreeMap;
 
 use sierradb_io::Prng;
 
-use super::changes::{Ending, request};
+use super::changes::request;
 use super::{FILE, read_file};
 use crate::lane::everything::fleet::Standing;
-use crate::oracle::sharing::{View, stored};
+use crate::oracle::rights::Ending;
+use crate::oracle::sharing::{AUXILIARY, View, stored};
 use crate::roles::Seat;
 use crate::violation::{Checked, Violation};
 use crate::workload::stage::{now_ms, sleep_ms};
@@ -19,9 +20,6 @@ const RETRY_MS: u64 = 200;
 /// How long the operator keeps retrying `ACL SHARE` after fault injection ends. An error from a healthy cluster is not
 /// retried, but reported as a violation.
 const PATIENCE_MS: u64 = 20_000;
-
-/// The name prefix of the users that are created on individual nodes before `ACL SHARE`.
-pub(super) const LOCAL: &str = "local-";
 
 /// An upgraded database whose users have been shared.
 #[derive(Debug)]
@@ -36,15 +34,13 @@ pub(super) struct Upgrade {
 #[derive(Debug)]
 pub(in crate::roles) struct Successor {
     machine: usize,
-    /// Whether the node's log contains shared users.
-    pub(in crate::roles) has_users: bool,
     /// The node's local users, if they still need `ACL SHARE`.
     unshared: Option<View>,
 }
 
 /// Initialises the model for a new database, which shares its users automatically.
 pub(super) fn begin(seat: &Seat) {
-    if seat.spec().settings.is_new_database {
+    if seat.spec().settings.is_new_database && !seat.stage.sharing.borrow().has_begun() {
         seat.stage.sharing.borrow_mut().begin(&View::default(), 0);
     }
 }
@@ -61,7 +57,7 @@ pub(super) async fn upgrade(seat: &Seat, draw: &mut Prng) -> Result<Option<Upgra
         let (Some(mut link), disk) = (link, fleet.machine(machine).disk_changes.get()) else {
             continue;
         };
-        let line = format!("ACL SETUSER {LOCAL}{machine}");
+        let line = format!("ACL SETUSER {AUXILIARY}{machine}");
         if request(seat, &mut link, &line).await? == Ending::Acknowledged {
             locals.insert(machine, disk);
         }
@@ -92,13 +88,19 @@ async fn share(seat: &Seat, machine: usize, era: usize, view: &View) -> Result<b
     Ok(false)
 }
 
-/// Resets the users model after a restore or recovery, based on the log and the users file of `machine`.
+/// Resets the users model after a restore or recovery, based on the log and the users file of `machine`. If the
+/// log has no users, the operator first installs the run's configured files.
 pub(in crate::roles) fn begin_era(seat: &Seat, machine: usize) -> Successor {
     let (ghost, mut history) = (seat.stage.world.ghost.borrow(), seat.stage.sharing.borrow_mut());
-    let (stream, file) = (stored::stream(ghost.notes().iter()), read_file(seat, machine, FILE));
-    let (users, stamp) = (stored::users(&stream), file.as_deref().and_then(stored::stamp));
+    let stream = stored::stream(ghost.notes().iter());
+    let users = stored::users(&stream);
+    if users.is_none() {
+        seat.fleet().put_files(machine);
+    }
+    let file = read_file(seat, machine, FILE);
+    let stamp = file.as_deref().and_then(stored::stamp);
     let is_copy_in_log = stream.iter().any(|note| Some(note.id) == stamp);
-    let mut successor = Successor { machine, has_users: users.is_some(), unshared: None };
+    let mut successor = Successor { machine, unshared: None };
     history.clear();
     match users.filter(|_| file.is_none() || is_copy_in_log) {
         Some(users) => {

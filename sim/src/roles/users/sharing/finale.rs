@@ -4,12 +4,13 @@ use futures_util::future::try_join_all;
 use sierradb_io::Prng;
 use sierradb_protocol::{ErrorCode, Value};
 
-use super::changes::{self, Ending, Kind};
-use super::operator::{LOCAL, Upgrade};
+use super::changes::{self, Kind};
+use super::operator::Upgrade;
 use super::{FILE, read_file, watch};
 use crate::disks::DIR;
 use crate::lane::everything::fleet::{Halt, Standing};
-use crate::oracle::sharing::{USERS, View, stored};
+use crate::oracle::rights::Ending;
+use crate::oracle::sharing::{AUXILIARY, USERS, View, stored};
 use crate::roles::Seat;
 use crate::roles::reply::info_value;
 use crate::violation::{Checked, Violation, require};
@@ -20,7 +21,7 @@ use crate::workload::stage::{now_ms, sleep_ms};
 const AGREE_MS: u64 = 2_500;
 
 /// A user that logs in on all members and is then deleted.
-const LEAVER: &str = "leaver";
+const LEAVER: &str = "aux-leaver";
 
 pub(super) async fn run(seat: &Seat, upgrade: Option<Upgrade>, draw: &mut Prng) -> Checked {
     if !seat.stage.sharing.borrow().has_begun() || seat.healthy_since_ms().is_none() {
@@ -89,10 +90,10 @@ async fn delete_leaver(seat: &Seat, members: &[usize], draw: &mut Prng) -> Check
 /// Adds a user to one member's users file, sends `ACL LOAD`, and checks that another member gets the user. All other
 /// users must stay unchanged.
 async fn load_edit(seat: &Seat, machine: usize) -> Checked {
-    const LINE: &str = "user edited off ~edited -@all";
+    const LINE: &str = "user aux-edited off ~edited -@all";
     let file = read_file(seat, machine, FILE).unwrap_or_default();
     let host = &seat.fleet().machine(machine).host;
-    host.put_file(format!("{DIR}/{FILE}"), format!("{file}{LINE}\n").as_bytes());
+    host.put_file(format!("{DIR}/{FILE}"), format!("{file}\n{LINE}\n").as_bytes());
     expect_ok(seat, machine, "ACL LOAD").await?;
     let other = seat.fleet().member(machine as u64 + 1);
     let lines = watch::look(seat, other).await?.ok_or_else(|| silent(other))?;
@@ -105,6 +106,7 @@ async fn load_edit(seat: &Seat, machine: usize) -> Checked {
 /// LIST`.
 async fn compare(seat: &Seat, members: &[usize]) -> Result<Vec<String>, Violation> {
     let (world, mut first) = (&seat.stage.world, None);
+    let setup = seat.stage.rights.begin(&seat.stage);
     world.advance()?;
     let (logged, version) = {
         let ghost = world.ghost.borrow();
@@ -119,7 +121,8 @@ async fn compare(seat: &Seat, members: &[usize]) -> Result<Vec<String>, Violatio
     for machine in members.iter().copied() {
         let lines = watch::look(seat, machine).await?.ok_or_else(|| silent(machine))?;
         let is_stored = |line: &&String| {
-            !line.starts_with("user default ") || logged.iter().any(|it| it.contains_key("default"))
+            let has_default = logged.iter().any(|it| it.contains_key("default"));
+            !setup.is_fixed(line) && (has_default || !line.starts_with("user default "))
         };
         let file = read_file(seat, machine, FILE).unwrap_or_default();
         let is_equal = *first.get_or_insert_with(|| lines.clone()) == lines
@@ -148,7 +151,7 @@ async fn compare(seat: &Seat, members: &[usize]) -> Result<Vec<String>, Violatio
 /// users to `users.acl.local`.
 fn check_locals(seat: &Seat, upgrade: &Upgrade, lines: &[String]) -> Checked {
     for (machine, disk) in &upgrade.locals {
-        let (own, start) = (seat.fleet().machine(*machine), format!("user {LOCAL}{machine} "));
+        let (own, start) = (seat.fleet().machine(*machine), format!("user {AUXILIARY}{machine} "));
         if own.disk_changes.get() != *disk
             || own.standing.get() != Standing::Member
             || seat.stage.era() > 0
