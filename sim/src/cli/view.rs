@@ -49,7 +49,7 @@ pub(super) fn timeline(args: &TimelineArgs) -> Result<u8, Wrong> {
 }
 
 pub(super) fn promises() -> u8 {
-    for Promise { id, text, checkers, faults, lanes } in PROMISES {
+    for Promise { id, text, checkers, faults, lanes, .. } in PROMISES {
         let lanes: Vec<String> = lanes.iter().map(ToString::to_string).collect();
         let (checkers, lanes) = (checkers.join(", "), lanes.join(", "));
         say(&format!(
