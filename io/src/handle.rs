@@ -134,6 +134,16 @@ impl Io {
         self.probe.as_ref().is_some_and(|probe| probe.mutant(name))
     }
 
+    /// Runs `check` if a simulation asks for it, and never in production. The check recomputes a cached or
+    /// incrementally maintained value, and panics if the two differ. It must change nothing, so that the run stays the
+    /// same. Checks belong in files named `recompute.rs`.
+    #[inline]
+    pub fn recompute(&self, check: impl FnOnce(&dyn Probe)) {
+        if let Some(probe) = self.probe.as_deref().filter(|it| it.recomputes()) {
+            check(probe);
+        }
+    }
+
     /// Records an event for the simulator's trace and checkers.
     pub fn event(&self, kind: &'static str, fields: &[(&'static str, u64)]) {
         if let Some(probe) = &self.probe {

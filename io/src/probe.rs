@@ -2,6 +2,8 @@
 
 use std::fmt;
 
+use bytes::Bytes;
+
 use crate::Fut;
 
 /// A named place in the code. Make it with [`site!`](crate::site).
@@ -113,4 +115,36 @@ pub trait Probe: Send + Sync {
 
     /// Records an event for the trace and the checkers.
     fn event(&self, kind: &'static str, fields: &[(&'static str, u64)]);
+
+    /// Whether the product should compare its derived state with the source of that state.
+    fn recomputes(&self) -> bool {
+        false
+    }
+
+    /// Returns the events in this machine's log of `bucket`, up to the first corrupt frame. The last ones may be
+    /// uncommitted. Reading takes no simulated time but much real time, so most calls of a busy `site` return `None`.
+    fn log(&self, _site: Site, _bucket: u16) -> Option<Vec<LoggedEvent>> {
+        None
+    }
+}
+
+/// An event that the simulator has read from a disk with its own decoder.
+#[derive(Debug, Clone)]
+#[expect(missing_docs, reason = "these are the fields of the file format")]
+pub struct LoggedEvent {
+    pub segment: u64,
+    pub frame_offset: u64,
+    pub is_note: bool,
+    pub is_redacted: bool,
+    pub id: u128,
+    pub partition: u16,
+    pub partition_key: u128,
+    pub sequence: u64,
+    pub stream_id: Bytes,
+    pub version: u64,
+    pub timestamp_ns: u64,
+    pub name: Bytes,
+    pub metadata: Bytes,
+    pub payload: Bytes,
+    pub tags: Vec<Bytes>,
 }

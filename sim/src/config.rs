@@ -163,6 +163,10 @@ impl DiskSpec {
         machine.mutants = mutants.clone();
         machine.least_knobs = least_knobs(seed);
         machine.capacity_bytes = 1 << 30;
+        // The checks add a sixth to a run of this lane, so only half of the runs have them.
+        if !seed.is_multiple_of(2) {
+            crate::reader::recompute::enable(&machine);
+        }
         machine.survival = pick(
             &mut draw,
             &[

@@ -48,6 +48,10 @@ pub(crate) const fn servers(
     Mutant { nodes: Some(nodes), ..server(name, breaks, budget_seeds) }
 }
 
+const fn with(role: RoleKind, bug: Mutant) -> Mutant {
+    Mutant { role: Some(role), ..bug }
+}
+
 const fn members(name: &'static str, breaks: &'static str, budget_seeds: u64) -> Mutant {
     Mutant { lane: Lane::Members, ..mutant(name, breaks, budget_seeds) }
 }
@@ -170,6 +174,16 @@ pub const MEMBERS: [Mutant; 9] = [
     members("holder_forgotten", "a node is removed from the cluster while it is still a voter", 100),
 ];
 
+/// The deliberate bugs that recomputing derived state must catch.
+#[rustfmt::skip]
+pub const DERIVED: [Mutant; 5] = [
+    mutant("key_not_indexed", "a secondary index file lacks the postings of partition keys", 100),
+    mutant("timestamp_not_indexed", "the live secondary index lacks the timestamps of events", 20),
+    with(RoleKind::Users, server("changed_user_not_announced", "sessions notice only added and deleted users", 20)),
+    with(RoleKind::Forget, servers(1, "retention_sum_drifts", "the sum of a retention rule loses a byte with each trim", 200)),
+    with(RoleKind::Groups, server("cursor_change_not_saved", "an acknowledgement does not cause a group to be saved", 20)),
+];
+
 /// Returns whether the deliberate bug `name` is enabled. `name` must include the `mutant/` prefix.
 #[cfg_attr(not(feature = "mutants"), expect(unused_variables, reason = "this build has no bugs"))]
 pub(crate) fn is_on(io: &sierradb_io::Io, name: &'static str) -> bool {
@@ -181,7 +195,13 @@ pub(crate) fn is_on(io: &sierradb_io::Io, name: &'static str) -> bool {
 
 /// Returns all deliberate bugs.
 pub fn all() -> impl Iterator<Item = Mutant> {
-    DISK.iter().chain(&REPLICA).chain(&MEMBERS).chain(&SERVERS).copied().chain(crate::roles::bugs())
+    DISK.iter()
+        .chain(&REPLICA)
+        .chain(&MEMBERS)
+        .chain(&SERVERS)
+        .chain(&DERIVED)
+        .copied()
+        .chain(crate::roles::bugs())
 }
 
 /// The deliberate bugs that may go undetected within their seed budget, each with the reason.

@@ -7,7 +7,9 @@
 //! It expands a [`compacted`] segment in memory, and completes a half-overwritten frame from the redaction journal.
 
 pub mod compacted;
+pub mod indexes;
 mod journal;
+pub mod recompute;
 
 use std::ops::Range;
 use std::sync::Arc;

@@ -1,10 +1,18 @@
 //! The configuration of a simulated host. It uses no floats, so that runs are identical on all platforms.
 
 use std::collections::BTreeSet;
+use std::sync::OnceLock;
 
 use super::fault::FaultRates;
 use super::num::mix;
-use crate::Prng;
+use crate::{LoggedEvent, Prng};
+
+/// Reads a host's file like [`SimHost::read_current`](super::SimHost::read_current).
+type ReadFile<'a> = &'a dyn Fn(&str, u64, &mut [u8]) -> Option<u64>;
+
+/// Decodes the log of a bucket, or declines to. The last argument is a random number below the number of calls that the
+/// call site has made, so a fixed bound on it makes the work grow only logarithmically.
+type ReadLog = fn(ReadFile<'_>, u16, u64) -> Option<Vec<LoggedEvent>>;
 
 /// The settings of a simulated host, which are fixed before the run.
 #[derive(Debug, Clone)]
@@ -56,6 +64,8 @@ pub struct SimConfig {
     pub clock: ClockConfig,
     /// The maximum bytes per read or write on the in-memory network, or 0 for no limit.
     pub net_chunk_bytes: u32,
+    /// The implementation of `Probe::log`. `Io::recompute` runs its checks once this is set.
+    pub read_log: OnceLock<ReadLog>,
 }
 
 impl Default for SimConfig {
@@ -86,6 +96,7 @@ impl Default for SimConfig {
             trace_lines: 0,
             clock: ClockConfig::default(),
             net_chunk_bytes: 0,
+            read_log: OnceLock::new(),
         }
     }
 }

@@ -12,7 +12,7 @@ use super::config::{Seeded, SimConfig, TraceLevel};
 use super::host::HostShared;
 use super::knobs::Knobs;
 use super::num::{below, mix};
-use crate::{DiskOp, Fut, Prng, Probe, Site};
+use crate::{DiskOp, Fut, LoggedEvent, Prng, Probe, Site};
 
 /// One line of a trace.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -36,7 +36,7 @@ pub(crate) struct HostProbe {
 
 struct ProbeState {
     marks: BTreeMap<Site, u64>,
-    /// The number of calls at each `Io::chaos` and `Io::knob` call site.
+    /// The number of calls at each `Io::chaos`, `Io::knob` and `Probe::log` call site.
     hits: BTreeMap<Site, u64>,
     hash: Xxh3,
     events: u64,
@@ -206,6 +206,22 @@ impl Probe for SimProbe {
     fn mutant(&self, name: &'static str) -> bool {
         let name = name.strip_prefix("mutant/").unwrap_or(name);
         self.host.config.mutants.contains(name)
+    }
+
+    fn recomputes(&self) -> bool {
+        self.host.config.read_log.get().is_some() && self.host.is_running(self.boot)
+    }
+
+    fn log(&self, site: Site, bucket: u16) -> Option<Vec<LoggedEvent>> {
+        let draw = self.host.probe.draw(self.host.root, site);
+        let calls = *self.host.probe.state().hits.get(&site)?;
+        let disk = self.host.disk();
+        let read = |path: &str, offset: u64, buf: &mut [u8]| {
+            let image = disk.tree.file(disk.tree.find(path.as_ref()).ok()?)?.current();
+            image.read(offset, buf);
+            Some(image.len())
+        };
+        self.host.config.read_log.get()?(&read, bucket, below(draw, calls))
     }
 
     fn event(&self, kind: &'static str, fields: &[(&'static str, u64)]) {

@@ -9,6 +9,7 @@ use sierradb_io::Prng;
 use crate::config::Trouble;
 use crate::history::StreamKey;
 use crate::oracle::index_scan;
+use crate::reader::indexes;
 use crate::violation::Checked;
 use crate::watch::Watch;
 use crate::workload::client::Client;
@@ -37,7 +38,7 @@ pub async fn heads(world: &World, db: &Database, watch: &Watch) -> Checked {
 }
 
 /// Looks up at most `by_id` evenly sampled event ids, including ids that were never stored, and scans every partition
-/// and stream.
+/// and stream. Without a limit on the ids, it also checks the index files.
 ///
 /// # Errors
 /// Fails if a result differs from the model, or from the events that the simulator's own log parser finds on disk.
@@ -54,6 +55,9 @@ pub async fn everything(world: &World, db: &Database, watch: &Watch, by_id: usiz
         }
         (ledger.ids().to_vec(), ghost.progress().sequences().clone())
     };
+    if by_id == usize::MAX {
+        indexes::check(&world.host, &mut |_| ())?;
+    }
     let step = ids.len().div_ceil(by_id.max(1)).max(1);
     for id in ids.into_iter().step_by(step) {
         let found = client.read_event(id).await?;

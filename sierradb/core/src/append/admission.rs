@@ -73,19 +73,19 @@ pub(crate) struct AdmissionLimits {
 pub(crate) struct Admission {
     bucket_id: u16,
     limits: AdmissionLimits,
-    planner: Planner,
+    pub(super) planner: Planner,
     health: Health,
     pub(crate) space: Space,
     /// The planned entries that are not yet committed, in index order.
-    in_flight: VecDeque<Planned>,
-    in_flight_bytes: u64,
+    pub(super) in_flight: VecDeque<Planned>,
+    pub(super) in_flight_bytes: u64,
     /// The frames of the in-flight entries that the writer has not taken yet.
     outbox: Outbox,
     /// The number of frames in the outbox at which the writer is woken.
     enough: usize,
     /// The commit progress, shared with the callers that wait for in-flight entries.
     commits: Arc<Commits>,
-    leading: Leading,
+    pub(super) leading: Leading,
     /// The index of the last entry that this process has started to write.
     begun_index: u64,
     waiting: VecDeque<Waiting>,

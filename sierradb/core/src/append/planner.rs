@@ -152,12 +152,12 @@ pub(crate) struct Planner {
     bucket_count: u16,
     next_index: u64,
     /// The next sequence of each partition of the bucket, including entries in flight.
-    next_sequences: Vec<u64>,
+    pub(super) next_sequences: Vec<u64>,
     clock: Arc<OrderClock>,
     /// The last entry known to be committed and durable.
     committed_index: u64,
     hash_seed: u64,
-    overlay: Overlay,
+    pub(super) overlay: Overlay,
     /// Whether other nodes can commit an entry, and serve it, while it is still in flight here.
     is_replicated: bool,
     pub(crate) salts: Option<Salts>,

@@ -26,6 +26,7 @@ pub(crate) mod index_entries;
 pub(crate) mod log_writer;
 pub(crate) mod open_buckets;
 mod partition_search;
+mod recompute;
 mod removals;
 pub(crate) mod running;
 pub(crate) mod seal;

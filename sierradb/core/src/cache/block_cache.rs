@@ -87,7 +87,7 @@ pub(crate) struct CacheStats {
 
 /// The sharded block cache. Share it in an `Arc`.
 pub(crate) struct BlockCache {
-    shards: Box<[Mutex<Shard>]>,
+    pub(super) shards: Box<[Mutex<Shard>]>,
     block_len: usize,
     next_file: AtomicU64,
     /// Incremented whenever a file is invalidated, so that `offer` can reject data that was read earlier.
@@ -297,8 +297,8 @@ struct Load {
 }
 
 /// A part of the cache under one lock.
-struct Shard {
-    blocks: Clock<BlockKey>,
+pub(super) struct Shard {
+    pub(super) blocks: Clock<BlockKey>,
     loading: Map<BlockKey, Load>,
     next_ticket: u64,
     hits: u64,

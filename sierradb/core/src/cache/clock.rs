@@ -14,8 +14,8 @@ pub(super) const ENTRY_OVERHEAD: u64 = 96;
 /// The seed of the map's hasher. It need not be secret, because clients do not choose the cache keys.
 const HASH_KEY: u64 = 0x9e37_79b9_7f4a_7c15;
 
-struct Entry {
-    bytes: Bytes,
+pub(super) struct Entry {
+    pub(super) bytes: Bytes,
     /// Whether the entry was hit since the clock hand last passed it.
     is_marked: bool,
     /// How many times the entry was replaced since its last hit.
@@ -24,9 +24,9 @@ struct Entry {
 
 /// A size-limited map with CLOCK eviction. The clock hand visits the entries in map order.
 pub(super) struct Clock<K> {
-    entries: Map<K, Entry>,
+    pub(super) entries: Map<K, Entry>,
     hand: usize,
-    capacity: u64,
+    pub(super) capacity: u64,
     bytes: u64,
     evictions: u64,
 }

@@ -23,6 +23,7 @@ pub(crate) mod block_cache;
 mod clock;
 pub(crate) mod fetch;
 pub(crate) mod opened;
+mod recompute;
 pub(crate) mod streams;
 #[cfg(test)]
 pub(crate) mod testing;

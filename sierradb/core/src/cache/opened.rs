@@ -213,7 +213,7 @@ impl OpenedFrame {
     }
 
     /// Returns the frame's memory use, including its lookup tables.
-    fn memory_bytes(&self) -> usize {
+    pub(super) fn memory_bytes(&self) -> usize {
         let per_event = size_of::<u32>() + 2 * size_of::<u64>();
         self.frame.body.len().saturating_add(self.starts.len() * per_event)
     }
@@ -251,15 +251,15 @@ fn number(entry: u64) -> u16 {
 /// An LRU cache of parsed frames, for all files that share a block cache.
 #[derive(Debug)]
 pub(crate) struct OpenedFrames {
-    max_bytes: usize,
-    kept: Mutex<Kept>,
+    pub(super) max_bytes: usize,
+    pub(super) kept: Mutex<Kept>,
 }
 
 #[derive(Debug, Default)]
-struct Kept {
+pub(super) struct Kept {
     /// The frames by file and offset, each with the time of its last use.
-    frames: BTreeMap<(FileId, u64), (u64, Arc<OpenedFrame>)>,
-    bytes: usize,
+    pub(super) frames: BTreeMap<(FileId, u64), (u64, Arc<OpenedFrame>)>,
+    pub(super) bytes: usize,
     /// A logical clock that counts accesses.
     time: u64,
 }

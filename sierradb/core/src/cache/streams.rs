@@ -42,8 +42,8 @@ pub(crate) struct StreamName<'a> {
 /// The key of a cache entry: the stream hash, and the stream version divided by `entry_versions`.
 type Key = (u64, u64);
 
-struct Shard {
-    entries: Clock<Key>,
+pub(super) struct Shard {
+    pub(super) entries: Clock<Key>,
     hits: u64,
 }
 
@@ -62,7 +62,7 @@ pub(crate) struct Bugs {
 
 /// Caches the events of recently read streams. It holds nothing until it is given a [budget](Self::set_max_bytes).
 pub(crate) struct StreamCache {
-    shards: [Mutex<Shard>; STREAM_CACHE_SHARDS],
+    pub(super) shards: [Mutex<Shard>; STREAM_CACHE_SHARDS],
     /// The number of consecutive stream versions that one entry covers.
     entry_versions: u64,
     is_enabled: AtomicBool,

@@ -95,6 +95,7 @@ impl Maintenance {
     pub(crate) async fn run(mut self, stop: Shutdown) {
         loop {
             self.look_at_buckets();
+            self.io.recompute(|_| self.cache.recompute());
             self.mend_all().await;
             let now = self.io.clock().now();
             let idle_from = now + CHECKPOINT_IDLE_INTERVAL;

@@ -12,6 +12,7 @@ use sierradb_protocol::{Range, RangeEnd, RangeStart, StreamId};
 use super::audit::Reader;
 use super::fleet::Standing;
 use crate::history::Seen;
+use crate::reader::indexes;
 use crate::violation::{Checked, require};
 use crate::workload::answer;
 use crate::workload::stage::Stage;
@@ -36,11 +37,12 @@ impl Logged {
 }
 
 /// Scans the longest streams on every cluster member, and compares the results with `logged`, which must contain all
-/// events.
+/// events. Also compares each member's index files with its log.
 pub(super) async fn check(stage: &Stage, logged: &Logged) -> Checked {
     let mut streams: Vec<_> = logged.0.iter().collect();
     streams.sort_by_key(|(_, events)| std::cmp::Reverse(events.len()));
     for machine in stage.fleet.with_standing(Standing::Member) {
+        indexes::check(&stage.fleet.machine(machine).host, &mut |kind| stage.count(kind))?;
         let mut reader = Reader::connect_to(stage, machine).await?;
         for ((_, stream), events) in streams.iter().take(STREAMS) {
             let Ok(stream_id) = StreamId::from_bytes(stream.clone()) else { continue };

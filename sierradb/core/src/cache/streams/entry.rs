@@ -38,7 +38,7 @@ impl Owner<'_> {
 
 /// One or more consecutive, verified and committed events of a stream. Cloning shares the buffer.
 #[derive(Debug, Clone)]
-pub(crate) struct Entry(pub(super) Bytes);
+pub(crate) struct Entry(pub(in crate::cache) Bytes);
 
 impl Entry {
     /// Builds an entry from `parts`, which hold the [encoded](encode) events of `versions`. `None` if it would be too large.

@@ -12,6 +12,7 @@
 mod journal;
 pub(crate) mod multi;
 pub(crate) mod order;
+mod recompute;
 mod reply;
 pub(crate) mod state;
 pub(crate) mod step;

@@ -121,14 +121,14 @@ struct Slot {
 pub(crate) struct Order {
     slots: VecDeque<Slot>,
     /// The number of the slot at the front of `slots`. Slots are numbered consecutively in request order.
-    first: u64,
+    pub(super) first: u64,
     /// The numbers of the slots that have a future to poll.
-    reads: Vec<u64>,
-    appends: usize,
+    pub(super) reads: Vec<u64>,
+    pub(super) appends: usize,
     /// The total size of the in-flight appends.
     append_bytes: usize,
     /// The bytes of event data in replies that are finished but still queued behind earlier replies.
-    held_bytes: usize,
+    pub(super) held_bytes: usize,
     /// Event bytes read since the connection task last yielded.
     turn_bytes: usize,
 }
@@ -179,7 +179,7 @@ impl Order {
         }
     }
 
-    fn works(&self) -> impl Iterator<Item = &Work> {
+    pub(super) fn works(&self) -> impl Iterator<Item = &Work> {
         self.slots.iter().map(|slot| &slot.work)
     }
 

@@ -390,6 +390,10 @@ impl Session {
 
     /// Starts a request that does not conflict with those in flight.
     fn start(&mut self, command: AnyCommand, target: Target, now: Mono) {
+        self.shared.io.recompute(|_| {
+            self.state.recompute(&self.shared, &command);
+            self.order.recompute();
+        });
         let profile = Profile::of(&command);
         if let Some(auth) = profile.login
             && let Some(hashed) = self.shared.users.prepare(&self.client, auth)

@@ -177,7 +177,9 @@ impl Lead {
         let mut state = self.state();
         let (group_state, now) = self.group_in(&mut state, service, group)?;
         let changed = change(cursor_of(service, group_state, partition)?, now)?;
-        state.progress.touch(group.id);
+        if !mutant!(service.io, cursor_change_not_saved) {
+            state.progress.touch(group.id);
+        }
         group.changed.notify_waiters();
         Ok(changed)
     }
@@ -244,6 +246,9 @@ impl Lead {
         let mut save = {
             let progress = &mut self.state().progress;
             if !progress.has_unsaved() {
+                io.recompute(|probe| {
+                    progress.recompute(probe, self.bucket_id, site!("recompute.groups_idle"))
+                });
                 return Ok(());
             }
             let save = progress.begin_save(limit.min(PROGRESS_NOTE_BYTES.get()), spare_items);
@@ -259,6 +264,9 @@ impl Lead {
             len = appended.events.last().map_or(len, |it| it.stream_version + 1);
         }
         self.state().progress.end_save(&save, len);
+        io.recompute(|probe| {
+            self.state().progress.recompute(probe, self.bucket_id, site!("recompute.groups_saved"))
+        });
         Ok(())
     }
 }

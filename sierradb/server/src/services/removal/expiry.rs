@@ -12,6 +12,8 @@
 //! An unreadable event is skipped but not trimmed, because it may belong to a stream that must be kept. It is trimmed
 //! only when the stream version of a later event proves that it has expired. Each pass tries to read it again.
 
+mod recompute;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -375,6 +377,9 @@ impl<'a> Scan<'a> {
                 }
             }
             cursor.bytes = cursor.bytes.saturating_sub(size_bytes(&event));
+            if mutant!(self.leader.service.io, retention_sum_drifts) {
+                cursor.bytes = cursor.bytes.saturating_sub(1);
+            }
             if !blocked.contains(&event.stream_id) {
                 slice.due_ns = aged_ns;
                 slice.expired.events.push(event);

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use sierradb_cluster::SharedUsers;
-use sierradb_io::Io;
+use sierradb_io::{Io, mutant};
 use sierradb_protocol::Refusal;
 use sierradb_protocol::command::Auth;
 use tokio::sync::OwnedMutexGuard;
@@ -180,7 +180,11 @@ impl Users {
             let (before, after) = (users.all(), users.sources.with(&changed.stored));
             known.clone_from(&changed.stored);
             *users.current.lock().unwrap_or_else(PoisonError::into_inner) = Arc::clone(&after);
-            users.generation.fetch_add(1, Ordering::SeqCst);
+            if !(mutant!(users.sources.io, changed_user_not_announced)
+                && before.len() == after.len())
+            {
+                users.generation.fetch_add(1, Ordering::SeqCst);
+            }
             if is_copy {
                 users.sharing.copied(&changed);
             }

@@ -1,0 +1,34 @@
+//! Checks the planner's state against the entries in flight in simulation.
+
+use super::admission::{Admission, Leading};
+use super::planned::Planned;
+
+impl Admission {
+    /// `committed` has the next sequence of each partition without the entries in flight.
+    pub(crate) fn recompute(&self, committed: &[u64]) {
+        let Self { planner, in_flight, .. } = self;
+        let bytes: u64 = in_flight.iter().map(Planned::frame_len).sum();
+        assert_eq!(self.in_flight_bytes, bytes, "recomputed size of the entries in flight");
+        assert!(
+            self.untaken_count() <= in_flight.len(),
+            "recomputed outbox: a frame is not in flight"
+        );
+        if self.leading == Leading::Elsewhere || self.health().is_read_only() {
+            return;
+        }
+        if planner.committed_index() == planner.last_index() {
+            assert!(
+                self.is_idle() || self.waiting_count() > 0,
+                "recomputed admission: an entry or a reply is left"
+            );
+            assert!(
+                planner.overlay.is_idle(planner.last_index()),
+                "recomputed overlay: an entry is left"
+            );
+            assert_eq!(
+                planner.next_sequences, committed,
+                "recomputed sequences of an idle planner"
+            );
+        }
+    }
+}

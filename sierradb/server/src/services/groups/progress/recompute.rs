@@ -1,0 +1,66 @@
+//! Checks in simulation that the next leader would load the progress that this leader has in memory.
+
+use sierradb::note::NoteStream;
+use sierradb_io::{Probe, Site};
+
+use super::{Cursor, Progress, Replay, base_of};
+
+impl Progress {
+    pub(in crate::services::groups) fn recompute(
+        &self,
+        probe: &dyn Probe,
+        bucket_id: u16,
+        site: Site,
+    ) {
+        if self.groups.is_empty() || self.has_unsaved() || self.needs_base {
+            return;
+        }
+        let Some(log) = probe.log(site, bucket_id) else { return };
+        let notes = |stream: NoteStream| {
+            let id = stream.id();
+            log.iter().filter(move |it| it.is_note && it.stream_id == id.as_bytes())
+        };
+        let Some(last) = notes(NoteStream::Progress).find(|it| it.version + 1 == self.len) else {
+            return;
+        };
+        assert_eq!(
+            Some(self.base),
+            base_of(&last.payload),
+            "recomputed base of the groups' progress"
+        );
+        let mut replay = Replay::from(self.base);
+        let replayed =
+            notes(NoteStream::Progress).filter(|it| (self.base..self.len).contains(&it.version));
+        replayed.for_each(|it| replay.apply(&it.payload));
+        let (loaded, has_removals) =
+            (replay.finish().0, notes(NoteStream::Removals).next().is_some());
+        for (id, group) in &self.groups {
+            let saved = loaded.groups.get(id);
+            // A group is first saved before its first delivery.
+            let is_saved = saved.map_or(!group.is_open, |saved| {
+                (saved.version, saved.is_open) == (group.version, group.is_open)
+                    && group.claimed.is_none_or(|epoch| saved.is_open && epoch < loaded.epoch)
+                    && group
+                        .cursors
+                        .iter()
+                        .zip(&saved.cursors)
+                        .all(|(it, saved)| is_saved(it, saved, has_removals))
+            });
+            assert!(is_saved, "recomputed progress: {group:?} would be loaded as {saved:?}");
+        }
+    }
+}
+
+/// Whether `saved` lacks only what needs no save: failed deliveries, and steps over skipped or removed events.
+fn is_saved(cursor: &Cursor, saved: &Cursor, has_removals: bool) -> bool {
+    let is_near = |next: u64, saved: u64, skipped: u64| {
+        saved <= next && (has_removals || next <= saved + skipped)
+    };
+    is_near(cursor.position.next, saved.position.next, cursor.skipped)
+        && cursor.parks.keys().eq(saved.parks.keys())
+        && cursor.parks.values().zip(saved.parks.values()).all(|(it, saved)| {
+            (it.version, &it.reason, it.is_retrying)
+                == (saved.version, &saved.reason, saved.is_retrying)
+                && is_near(it.position.next, saved.position.next, 0)
+        })
+}
