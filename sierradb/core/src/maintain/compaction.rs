@@ -225,7 +225,8 @@ impl Job<'_> {
     }
 
     /// Whether to postpone the compaction because many of the segment's trimmed events are still in their grace period,
-    /// and would soon require another compaction.
+    /// and would soon require another compaction. A file that has only one intact copy of its head or block table never
+    /// waits, because further corruption would lose the whole segment.
     fn is_early(&self, waited: Duration) -> bool {
         let Bucket { io, reserve, .. } = &*self.open.bucket;
         let undoable_of = |(partition, it): (&u16, &Arc<Removed>)| {
@@ -236,6 +237,7 @@ impl Job<'_> {
         let percent =
             if waited < Duration::from_millis(wait_ms) { 0 } else { COMPACTION_WAIT_PERCENT };
         !reserve.is_reached()
+            && !self.segment.file.lacks_copy.load(Ordering::Acquire)
             && 100 * undoable > percent * (self.event_count() - self.final_count())
     }
 

@@ -328,3 +328,18 @@ fn adjacent_blocks_of_a_compacted_segment_are_fetched_in_one_disk_read() {
         assert_eq!(world.host.completions() - before, 1);
     });
 }
+
+#[test]
+fn a_corrupt_block_table_is_rewritten_during_the_grace_period_of_a_trim() {
+    simulated(1, async |mut world| {
+        trim_most(&mut world).await;
+        world.idle().await;
+        world.remove(Removal::Trim, |_| true).await;
+        let head = world.host.durable_image(file("0000000001.seg")).unwrap();
+        let table = u64::from_le_bytes(head[16..24].try_into().unwrap());
+        assert!(world.host.flip_bit(file("0000000001.seg"), table, 1));
+        world.idle().await;
+        world.db.scrub_now();
+        world.close_and_verify().await;
+    });
+}
