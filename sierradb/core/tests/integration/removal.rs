@@ -343,3 +343,15 @@ fn a_corrupt_block_table_is_rewritten_during_the_grace_period_of_a_trim() {
         world.close_and_verify().await;
     });
 }
+
+#[test]
+fn the_active_segments_secondary_index_is_saved_again_after_a_compaction_has_deleted_it() {
+    let config = SimConfig { least_knobs: &["secondary.save_bytes"], ..SimConfig::default() };
+    sierradb_io::sim::run_with(1, config, |host| async move {
+        let mut world = World::new(host, 1).await;
+        trim_most(&mut world).await;
+        world.io.sleep(GRACE).await;
+        assert!(world.host.mark_hits("secondary.purged") > 0);
+        assert!(world.host.current_image(file("unsealed.sdx")).is_some());
+    });
+}

@@ -16,8 +16,8 @@ pub(crate) struct LiveSecondary {
     /// Transactions that were committed while the index was being restored or saved, queued until `resume` indexes
     /// them. The segment size bounds the queue's length.
     deferred: Option<Vec<(u16, u64, Terms)>>,
-    /// The length of the segment when the index was last saved.
-    saved_len: u64,
+    /// The length of the segment when the index was last saved, or `None` if nothing is known about the file yet.
+    saved_len: Option<u64>,
 }
 
 impl LiveSecondary {
@@ -28,7 +28,7 @@ impl LiveSecondary {
 
     /// Creates an absent index, for a segment whose first frames were loaded from a checkpoint.
     pub(crate) fn missing() -> Self {
-        Self { index: None, deferred: None, saved_len: 0 }
+        Self { index: None, deferred: None, saved_len: None }
     }
 
     /// Returns the index, if it is loaded. It excludes the transactions queued since [`Self::defer`].
@@ -45,14 +45,18 @@ impl LiveSecondary {
         }
     }
 
-    /// Removes erased tags from the index, and marks it as unsaved because the caller has deleted its file. Returns
-    /// `false` without changes if the index is not loaded or updates are deferred.
+    /// Records that the saved copy of the index is deleted.
+    pub(super) fn mark_unsaved(&mut self) {
+        self.saved_len = Some(0);
+    }
+
+    /// Removes erased tags from the index. Returns `false` without changes if the index is not loaded or updates are
+    /// deferred.
     pub(super) fn try_remove(&mut self, tags: RemovedTags) -> bool {
         let Some(index) = self.index.as_mut().filter(|_| self.deferred.is_none()) else {
             return false;
         };
         Arc::make_mut(index).remove(tags);
-        self.saved_len = 0;
         true
     }
 
@@ -70,9 +74,10 @@ impl LiveSecondary {
     }
 
     /// Installs a restored index, which must cover all transactions before the deferred ones. `saved_len` is the
-    /// segment length that the copy on disk covers.
+    /// segment length that the copy on disk covers, unless it was deleted during the restore.
     pub(crate) fn restore(&mut self, index: MemoryIndex, saved_len: u64) {
-        (self.index, self.saved_len) = (Some(Arc::new(index)), saved_len);
+        self.index = Some(Arc::new(index));
+        self.saved_len.get_or_insert(saved_len);
     }
 
     /// If the segment, now `used_len` bytes long, has grown by `min_growth` since the last save attempt, defers index
@@ -82,8 +87,9 @@ impl LiveSecondary {
         used_len: u64,
         min_growth: u64,
     ) -> Option<Arc<MemoryIndex>> {
-        let index = self.index.clone().filter(|_| used_len - self.saved_len >= min_growth)?;
-        self.saved_len = used_len;
+        let saved_len = self.saved_len.unwrap_or(0);
+        let index = self.index.clone().filter(|_| used_len - saved_len >= min_growth)?;
+        self.saved_len = Some(used_len);
         self.defer();
         Some(index)
     }
@@ -91,7 +97,7 @@ impl LiveSecondary {
     /// Returns how many bytes the segment must grow before its index is saved again. The interval increases with the
     /// segment, so that the total cost of saving stays linear.
     pub(crate) fn save_interval(&self, min_bytes: u64) -> u64 {
-        min_bytes.max(self.saved_len / SECONDARY_SAVE_GROWTH)
+        min_bytes.max(self.saved_len.unwrap_or(0) / SECONDARY_SAVE_GROWTH)
     }
 
     pub(crate) fn memory_bytes(&self) -> usize {

@@ -67,6 +67,7 @@ impl SegmentSet {
             .take_outdated(segment)
             .or(file.map(|file| Outdated { file, removed: Vec::new() }));
         let outcome = delete_files(&files.io, &files.dir, |span| covers(span, segment)).await;
+        self.write().live.iter_mut().for_each(|live| live.secondary.mark_unsaved());
         files.spans_around(segment, u64::MAX).for_each(|span| files.changed(span, false));
         outcome.map(|()| {
             Some(Purge {
