@@ -321,7 +321,9 @@ impl<'a> Case<'a> {
             return Err(RepairError::Changed); // more frames have become unreadable
         }
         let bucket_id = self.before.segment_set.bucket_id();
-        let plan = replays.finish(io, bucket_id, &mut self.ledger.gaps);
+        let mut plan = replays.finish(io, bucket_id, &mut self.ledger.gaps);
+        // The operator must repeat removals even if the placeholders of the unknown notes went to other streams.
+        plan.loss.lost_notes = plan.loss.lost_notes.max(self.ledger.may_lack_removal.into());
         let time_ns = self.ledger.last_time_ns.max(self.before.last_append_time_ns);
         let entry = |(nth, removal)| {
             let body = note_body(io, bucket_id, plan.first_version + nth, removal, time_ns);

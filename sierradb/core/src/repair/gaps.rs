@@ -86,6 +86,8 @@ pub(super) struct Ledger<'a> {
     pub(super) last_time_ns: u64,
     /// The number of lost events found so far.
     lost_events: u64,
+    /// Whether a lost note whose stream is unknown may have been an erasure or a trim.
+    pub(super) may_lack_removal: bool,
 }
 
 /// The state of a stream after the last of its events that the repair has scanned.
@@ -131,6 +133,7 @@ impl<'a> Ledger<'a> {
             first_time_ns: None,
             last_time_ns: 0,
             lost_events: 0,
+            may_lack_removal: false,
         }
     }
 
@@ -222,6 +225,10 @@ impl<'a> Ledger<'a> {
     /// # Errors
     /// Fails if a stream cannot be looked up.
     pub(super) async fn place_lost_notes(&mut self) -> Result<(), RepairError> {
+        if let Some(hidden) = self.hidden().filter(|it| self.room(*it, 0) > 0) {
+            let seen = self.seen(hidden, &NoteStream::Removals.id().to_bytes()).await?;
+            self.may_lack_removal = self.room(hidden, seen.gaps) > 0;
+        }
         // A lost log record may have undone a trim. Put one placeholder into the removal stream, which keeps pending
         // trims from becoming permanent.
         if self.place_notes(NoteStream::Removals, |_| 0).await? > 0 {

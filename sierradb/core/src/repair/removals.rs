@@ -29,7 +29,8 @@ pub struct RemovalLoss {
     /// The number of lost erase and trim log records whose effect the repair recovers from the `removals` file.
     pub recovered_notes: u64,
     /// The number of lost erase and trim log records that cannot be recovered. The events that they removed become
-    /// visible again, unless their content has already been destroyed.
+    /// visible again, unless their content has already been destroyed. It is at least 1 if a lost record of an unknown
+    /// kind may have been one of them.
     pub lost_notes: u64,
     /// The number of additional trimmed events that become visible again, because an unrecoverable log record may have
     /// undone their trim.

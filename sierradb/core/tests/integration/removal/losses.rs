@@ -325,6 +325,19 @@ fn repair_reports_a_corrupt_trim_record_as_lost_if_the_saved_trim_state_is_missi
 }
 
 #[test]
+fn repair_reports_the_loss_of_the_only_removal_record() {
+    simulated(9, async |mut world| {
+        world.fill(3).await;
+        world.remove(Removal::Erase, |it| it.partition_sequence == 0).await;
+        world.fill(40).await;
+        world.close_and_verify().await;
+        corrupt_note(&world, DIR, "erased");
+        assert!(world.host.remove_file(file("removals")));
+        assert_eq!(repair(&mut world).await.lost_notes, 1);
+    });
+}
+
+#[test]
 fn restore_that_skips_a_corrupt_removal_record_reports_that_trimmed_events_reappear() {
     simulated(10, async |mut world| {
         trim_in_steps(&mut world).await;
