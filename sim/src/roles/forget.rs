@@ -4,7 +4,8 @@
 //! [`operator`] and the [`reader`] run concurrently, each as a [`client`] that picks its own nodes. The operator also
 //! sets retention [`rules`], and searches the [`files`] of all members for erased content. The [`finale`] checks that
 //! all background work finishes. On separate servers, [`corrupt`] tests retention with corrupt events, and [`full`]
-//! tests it with a full disk. [`grace`] gives one node too short a trim grace period.
+//! tests it with a full disk. [`grace`] gives one node too short a trim grace period. [`twins`] looks for data that
+//! is derived from erased content, such as hashes.
 
 mod client;
 mod corrupt;
@@ -16,6 +17,7 @@ mod inquiry;
 mod operator;
 mod reader;
 mod rules;
+mod twins;
 mod writer;
 
 use serde::{Deserialize, Serialize};
@@ -35,6 +37,8 @@ pub(super) const BUGS: &[Mutant] = &[
     servers(1, "salt_compared", "a retry is compared with the salt of the stored event", 20),
     servers(1, "overwrite_before_journal", "a frame is overwritten before the redaction journal is durable", 200),
     servers(1, "redacted_before_sync", "an erasure counts as done before its segment is synced", 40),
+    servers(1, "erased_tag_stays_indexed", "a secondary index keeps the hash of an erased tag", 20),
+    servers(1, "purge_keeps_unsealed", "an erasure leaves the hashes of its tags in `unsealed.sdx`", 40),
     servers(1, "cached_content_served", "a read returns erased content from the stream cache", 40),
     servers(1, "recent_frames_kept", "a read returns erased content from the recent frames in memory", 100),
     Mutant { beside: Some(RoleKind::Offline), ..servers(3, "mend_restores_content", "a repair from another replica writes erased content back", 400) },
@@ -99,6 +103,8 @@ pub enum Action {
     FullDisk,
     /// Sets `trim.grace_ms` (how long a trim can be undone) to 0 on one node.
     ShortenGrace,
+    /// Runs one history on two separate servers, with different content in the erased events, and compares their files.
+    Twins,
 }
 
 pub(super) fn draw(draw: &mut Prng, spec: &mut RunSpec) -> Vec<Script<Step>> {
@@ -136,7 +142,7 @@ pub(super) fn draw(draw: &mut Prng, spec: &mut RunSpec) -> Vec<Script<Step>> {
     }
     add_faults(draw, spec, removals.contains(&Action::Retain));
     let mut script: Script<Step> = seeded(draw, timed);
-    for action in [Action::Corrupt, Action::ShortenGrace, Action::FullDisk] {
+    for action in [Action::Corrupt, Action::ShortenGrace, Action::FullDisk, Action::Twins] {
         if draw.chance(1, 3) {
             let at_ms = draw.below(faults_ms / 2 + 1);
             let place = script.partition_point(|it| it.at_ms <= at_ms);
@@ -211,7 +217,7 @@ pub(super) async fn play(seat: &Seat, script: &[Timed<Step>]) -> Checked {
             Action::Retain,
             Action::Mistake,
         ];
-        let others = [Action::Corrupt, Action::ShortenGrace, Action::FullDisk];
+        let others = [Action::Corrupt, Action::ShortenGrace, Action::FullDisk, Action::Twins];
         let clients = [&[Action::Write, Action::Fill][..], &[Action::Read], &removals, &others];
         futures_util::future::try_join_all(clients.map(&during_faults)).await?;
         let last = script.iter().filter(|it| it.at_ms >= faults_ms).map(|it| &it.step);
@@ -233,6 +239,9 @@ impl Client<'_> {
         }
         if step.action == Action::FullDisk {
             return Box::pin(full::check(&self.seat.host, step.seed)).await;
+        }
+        if step.action == Action::Twins {
+            return twins::check(self.seat, step.seed);
         }
         if !self.connect(draw).await {
             return Ok(());

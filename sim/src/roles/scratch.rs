@@ -3,7 +3,7 @@
 
 use std::path::Path;
 
-use sierradb_io::sim::{SimConfig, SimHost};
+use sierradb_io::sim::{Knobs, SimConfig, SimHost, run_with};
 use sierradb_io::{Io, Stream};
 use sierradb_protocol::Value;
 use sierradb_server::Server;
@@ -31,6 +31,20 @@ pub(super) struct Scratch {
 
 pub(super) fn broken(error: impl std::fmt::Display) -> Violation {
     Violation::new("liveness", "scratch-server", error.to_string())
+}
+
+/// Runs `body` on a new machine with its own runtime and clock, so that it takes none of the simulation's time. Returns
+/// the message of a panic as an error.
+#[expect(clippy::disallowed_methods, reason = "runtimes cannot nest; the caller waits meanwhile")]
+pub(super) fn run_apart<T: Send, F: Future<Output = T>>(
+    seed: u64,
+    config: SimConfig,
+    body: impl FnOnce(SimHost) -> F + Send,
+) -> Result<T, String> {
+    let knobs = Knobs::current();
+    let run = || knobs.during(|| run_with(seed, config, body));
+    let joined = std::thread::scope(|scope| scope.spawn(run).join());
+    joined.map_err(|payload| crate::campaign::panic_text(payload.as_ref()))
 }
 
 /// The client port of a scratch server.

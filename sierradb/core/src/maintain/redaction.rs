@@ -297,6 +297,9 @@ impl Round<'_> {
             };
             self.write(&file, journal).await?;
             if let Some(mut purge) = purge {
+                if mutant!(io, erased_tag_stays_indexed) {
+                    targets.tags.clear();
+                }
                 purge.removed = Some(targets.tags);
             }
         }

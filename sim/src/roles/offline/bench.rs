@@ -7,12 +7,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use sierradb_io::sim::{
-    CrashKind, CrashPoint, Fault, Knobs, Metadata, OpFault, SimConfig, SimHost, Target, run_with,
+    CrashKind, CrashPoint, Fault, Metadata, OpFault, SimConfig, SimHost, Target,
 };
 use sierradb_io::{DiskOp, Io, Prng};
 
 use super::check::{same, violation};
 use super::directory::Directory;
+use crate::roles::scratch::run_apart;
 use crate::violation::{Checked, Violation};
 
 /// The path of the directory that the tools work on.
@@ -50,7 +51,6 @@ pub(super) struct Finished<T> {
 }
 
 /// Runs `work` on a new machine, and returns when it has ended.
-#[expect(clippy::disallowed_methods, reason = "runtimes cannot nest; the caller waits meanwhile")]
 pub(super) fn run<T: Send>(
     seed: u64,
     mutants: &BTreeSet<String>,
@@ -73,11 +73,8 @@ pub(super) fn run<T: Send>(
         });
         Finished { result, counts: bench.counts, trace_hash: bench.host.trace_hash() }
     };
-    let knobs = Knobs::current();
-    let run = || knobs.during(|| run_with(seed, config, body));
-    let joined = std::thread::scope(|scope| scope.spawn(run).join());
-    joined.unwrap_or_else(|payload| Finished {
-        result: Err(violation("panic", crate::campaign::panic_text(payload.as_ref()))),
+    run_apart(seed, config, body).unwrap_or_else(|text| Finished {
+        result: Err(violation("panic", text)),
         counts: BTreeMap::new(),
         trace_hash: 0,
     })

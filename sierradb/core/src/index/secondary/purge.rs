@@ -7,7 +7,7 @@
 
 use std::path::Path;
 
-use sierradb_io::{DiskError, Io, site};
+use sierradb_io::{DiskError, Io, mutant, site};
 
 use super::builds::{Claim, covers};
 use super::file::{SecondaryFile, span_of};
@@ -115,7 +115,8 @@ pub(crate) async fn delete_files(
 ) -> Result<(), DiskError> {
     for entry in io.disk().list(dir).await? {
         let name = entry.name.strip_suffix(Draft::SUFFIX).unwrap_or(&entry.name);
-        if name == unsealed::FILE_NAME || span_of(name).is_some_and(&is_affected) {
+        let is_unsealed = name == unsealed::FILE_NAME && !mutant!(io, purge_keeps_unsealed);
+        if is_unsealed || span_of(name).is_some_and(&is_affected) {
             io.remove_if_present(&dir.join(&entry.name)).await?;
         }
     }
