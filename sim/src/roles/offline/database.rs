@@ -55,7 +55,7 @@ pub(super) async fn grow(bench: &mut Bench, sizes: Sizes) -> Result<Directory, V
     let keys: Vec<Uuid> = (0..sizes.partitions).map(key).collect();
     let buckets = usize::from(sizes.buckets);
     for key in keys.iter().take(buckets) {
-        append(bench, &database, *key, 100).await?;
+        append(bench, &database, "", *key, 100).await?;
     }
     let bucket = narrow(bench.draw.below(wide(buckets)));
     let busy: Vec<Uuid> = keys.into_iter().skip(bucket).step_by(buckets).collect();
@@ -67,7 +67,7 @@ pub(super) async fn grow(bench: &mut Bench, sizes: Sizes) -> Result<Directory, V
             bench.io.sleep(IDLE).await;
         }
         let key = bench.draw.pick(&busy).copied().unwrap_or_default();
-        append(bench, &database, key, max_len).await?;
+        append(bench, &database, "", key, max_len).await?;
         if left % 16 == 0 {
             resize_caches(bench, &database)?;
         }
@@ -94,16 +94,24 @@ fn resize_caches(bench: &mut Bench, database: &Database) -> Checked {
     Ok(())
 }
 
-/// Appends a transaction to streams of `key`, or sometimes to a new stream with its default key.
-async fn append(bench: &mut Bench, database: &Database, key: Uuid, max_len: u64) -> Checked {
+/// Appends a transaction to streams of `key`, or sometimes to a new stream with its default key. The ids of the
+/// streams start with `prefix`.
+pub(super) async fn append(
+    bench: &mut Bench,
+    database: &Database,
+    prefix: &str,
+    key: Uuid,
+    max_len: u64,
+) -> Checked {
     let draw = &mut bench.draw;
-    let single = format!("offline-{:x}", draw.next_u64());
+    let single = format!("{prefix}offline-{:x}", draw.next_u64());
     let default_key = default_partition_key(single.as_bytes());
     let is_single = database.partition_of_key(default_key) == database.partition_of_key(key)
         && draw.chance(1, 3);
     let mut events = Vec::new();
     for _ in 0..draw.between(1, 3) {
-        let stream = if is_single { single.clone() } else { format!("{key}-{}", draw.below(4)) };
+        let stream =
+            if is_single { single.clone() } else { format!("{prefix}{key}-{}", draw.below(4)) };
         let len = narrow(draw.below(max_len));
         let payload = match draw.below(8) {
             0 => vec![0; len],
@@ -173,7 +181,10 @@ pub(super) async fn read_back(
 
 /// Reads a whole partition in batches. A batch may end early at a corrupt index page; the next read then rebuilds the
 /// index.
-async fn read_partition(database: &Database, partition: u16) -> Result<Vec<Seen>, Violation> {
+pub(super) async fn read_partition(
+    database: &Database,
+    partition: u16,
+) -> Result<Vec<Seen>, Violation> {
     let mut events: Vec<Seen> = Vec::new();
     loop {
         let rest = ReadRange::from(events.last().map_or(0, |it| it.sequence + 1), usize::MAX);

@@ -67,7 +67,9 @@ pub(super) async fn run(
         round(bench, &original, &logs).await?;
     }
     bench.actions.clear();
-    index_pages::drill(bench, &original, &logs).await
+    index_pages::drill(bench, &original, &logs).await?;
+    let sizes = Sizes { partitions: 1, buckets: 1, ..new };
+    if bench.draw.chance(1, 2) { removed::drill_regions(bench, sizes).await } else { Ok(()) }
 }
 
 /// Runs `recover` on the first of `nodes`, using the other intact nodes of the same cluster as sources. Returns the

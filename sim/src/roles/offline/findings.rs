@@ -26,9 +26,10 @@ pub(super) fn item(finding: &Finding) -> (Item, bool) {
         Problem::IndexContent { .. } => ("index content".to_owned(), false),
         Problem::MergedIndex { file, .. } => (format!("merged {file}"), false),
         Problem::Length { expected, found } => (format!("length {expected} {found}"), false),
-        Problem::UnfinishedRedaction | Problem::RemovalFile { .. } | Problem::BlockTable => {
-            (format!("{:?}", finding.problem), false)
-        }
+        Problem::SecondaryIndex { .. }
+        | Problem::UnfinishedRedaction
+        | Problem::RemovalFile { .. }
+        | Problem::BlockTable => (format!("{:?}", finding.problem), false),
         Problem::State => ("state".to_owned(), false),
         Problem::MissingState => ("missing state".to_owned(), false),
         Problem::MissingIndex => ("missing index".to_owned(), false),

@@ -1,22 +1,28 @@
 //! Tests the offline tools on directories with erased or trimmed events. The store redacts and compacts such segments
 //! in the background, so their exact bytes cannot be predicted.
 
+mod regions;
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use bytes::Bytes;
+use sierradb::removal::{Removal, Targets};
 use sierradb::repair::LOST_EVENT_NAME;
+use sierradb::{ExpectedVersion, Feature, PartitionId, Soundness, VerifyOptions};
+use uuid::Uuid;
 
 use super::bench::Bench;
 use super::check::{ensure, same, same_items, succeeds};
-use super::directory::{Directory, PAGE, number, segment_file};
+use super::directory::{Directory, segment_file};
 use super::formats::{Log, Sizes, flip, has_removals};
 use super::node::Record;
 use super::repair::{self, Operator};
 use super::{database, recover, verify};
 use crate::history::Seen;
 use crate::oracle::erased;
-use crate::oracle::removals::Removals;
-use crate::violation::Checked;
+use crate::oracle::removals::{REMOVABLE, Removals};
+use crate::violation::{Checked, Violation};
 
 /// How long to keep a database open so that it can overwrite the content of its erased events.
 const REDACTION_TIME: Duration = Duration::from_secs(2);
@@ -57,31 +63,18 @@ pub(super) async fn drill(bench: &mut Bench, original: &Directory) -> Checked {
     let Some(log) = logs.iter().find(|it| it.notes().any(|note| note.stream == "removals")) else {
         return Ok(());
     };
-    // Corrupt only a frame that a later frame's `commit_hint` records as committed. Otherwise the corruption could be
-    // mistaken for a torn write.
-    let committed = log.frames.iter().map(|it| it.commit_hint).max().unwrap_or(0);
-    let Some(victim) = bench.draw.pick(&log.frames).filter(|it| it.index <= committed) else {
-        return Ok(());
-    };
-    let (name, mut copy) = (segment_file(log.bucket, victim.segment, "seg"), original.clone());
-    let is_compacted = original.is_compacted(&name);
-    let (start, end) = if is_compacted {
-        (PAGE, number(original.bytes(&name), 16, 8))
-    } else {
-        (victim.offset, victim.end())
-    };
-    let at = bench.draw.between(start, end - 1);
-    bench.actions.push(format!("invert byte {at} of {name}, compacted: {is_compacted}"));
-    copy.edit(&name, |file| (0..8).for_each(|bit| flip(file, at, bit)));
-    bench.load(&copy);
+    let mut regions = regions::of(original, log);
+    regions.retain(|it| !it.frames.is_empty());
+    let hits = regions::corrupt(bench, original, &regions, 1);
     repair::finish(bench, &mut Operator::new(log.bucket, sizes, false)).await?;
+    check_repaired(bench, sizes, &regions::intact_events(log, &hits)).await
+}
+
+async fn check_repaired(bench: &mut Bench, sizes: Sizes, intact: &[&Seen]) -> Checked {
     let repaired = Log::read_all(&bench.snapshot());
     let kept: BTreeMap<_, _> =
         repaired.iter().flat_map(Log::events).map(|it| (it.position(), it)).collect();
-    let intact = log.frames.iter().filter(|it| {
-        if is_compacted { it.segment != victim.segment } else { it.index != victim.index }
-    });
-    for event in intact.flat_map(|it| &it.events) {
+    for event in intact {
         let found = kept.get(&event.position());
         let is_kept = found.is_some_and(|it| it.is_later_copy_of(event));
         ensure!(is_kept, "repair/removals", "{:?} became {found:?}", event.position());
@@ -89,6 +82,85 @@ pub(super) async fn drill(bench: &mut Bench, original: &Directory) -> Checked {
     verify::check_result(bench, "repair/removals", &repaired).await?;
     bench.count("offline-repairs-with-removals");
     database::read_back(bench, sizes, &repaired).await.map(drop)
+}
+
+/// Creates a database with one partition and every kind of removal, and corrupts up to three regions of its files at
+/// once. `verify` must notice, and a repair and a scrub must leave no finding. Intact events must read as before,
+/// unless the repair reports lost removals.
+pub(super) async fn drill_regions(bench: &mut Bench, sizes: Sizes) -> Checked {
+    let before = create(bench, sizes).await?;
+    let original = bench.snapshot();
+    let log = Log::read(&original, 0);
+    let regions = regions::of(&original, &log);
+    for count in [1, 2, 3] {
+        bench.actions.clear();
+        let hits = regions::corrupt(bench, &original, &regions, count);
+        let intact = regions::intact_events(&log, &hits);
+        let expected = if intact.len() < log.events().count() {
+            Soundness::Damaged
+        } else if hits.iter().all(|it| it.kind == "unsealed.sdx") {
+            Soundness::Sound
+        } else {
+            Soundness::Repairable
+        };
+        let report = verify::run(bench, VerifyOptions::default()).await?;
+        ensure!(report.soundness == expected, "verify/regions", "{:?}", report.findings);
+        let mut operator = Operator::new(0, sizes, false);
+        repair::finish(bench, &mut operator).await?;
+
+        let database = succeeds("read-back/open", database::open(bench, sizes).await)?;
+        database.scrub_now();
+        bench.io.sleep(2 * REDACTION_TIME).await;
+        let after = database::read_partition(&database, 0).await?;
+        database.close().await;
+        if operator.lost_removals == 0 || hits.iter().all(|it| it.kind != "removals") {
+            let is_intact = |event: &&Seen| intact.iter().any(|it| it.id == event.id);
+            let [after, before] =
+                [&after, &before].map(|it| it.iter().filter(is_intact).collect::<Vec<_>>());
+            same_items("repair/removals-changed", &after, &before)?;
+        }
+        // The scrub does not read runs.
+        let runs = hits.iter().any(|it| it.kind == "run").then_some(".idx");
+        verify::check_settled(bench, runs.as_slice()).await?;
+        check_repaired(bench, sizes, &intact).await?;
+    }
+    Ok(())
+}
+
+/// Creates a database with compacted and redacted segments, and returns its visible events. Its last trim
+/// can still be undone.
+async fn create(bench: &mut Bench, sizes: Sizes) -> Result<Vec<Seen>, Violation> {
+    bench.load(&Directory::default());
+    let database = succeeds("open/failed", database::open(bench, sizes).await)?;
+    for feature in [Feature::Redaction, Feature::Trim] {
+        succeeds("append/refused", database.require_features(feature.into()).await)?;
+        succeeds("append/refused", database.record_feature(feature).await)?;
+    }
+    for is_final in [true, true, false] {
+        for _ in 0..bench.draw.between(8, 24) {
+            database::append(bench, &database, REMOVABLE, Uuid::nil(), 4_500).await?;
+        }
+        let events = database::read_partition(&database, 0).await?;
+        let targets = |is_chosen: &mut dyn FnMut(&&Seen) -> bool| Targets {
+            partition: PartitionId::new(0),
+            sequences: events.iter().filter(is_chosen).map(|it| it.sequence).collect(),
+        };
+        let end = bench.draw.pick(&events).map_or(0, |it| it.sequence);
+        let erased = targets(&mut |it| it.sequence == end || bench.draw.chance(1, 8));
+        let kept = bench.draw.pick(&events).map(|it| &it.stream);
+        let trimmed = targets(&mut |it| it.sequence <= end && Some(&it.stream) != kept);
+        let mut removals = vec![Removal::Erase(erased)];
+        removals.extend((!trimmed.sequences.is_empty()).then_some(Removal::Trim(trimmed)));
+        removals.push(Removal::Elapsed { elapsed_ms: 0, grace_ms: u64::from(!is_final) });
+        for removal in removals {
+            let note = database.removal_note(0, &removal, Bytes::new(), ExpectedVersion::Any);
+            succeeds("append/refused", database.append_events(note).await)?;
+        }
+        bench.io.sleep(REDACTION_TIME).await;
+    }
+    let visible = database::read_partition(&database, 0).await;
+    database.close().await;
+    visible
 }
 
 /// Corrupts a redacted frame, and runs `recover` with an older copy in which the frame is not redacted. Checks that the

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use sierradb::repair::{
     HoleLoss, LOST_EVENT_NAME, LOST_STREAM_PREFIX, RepairError, accept_hole, accept_tail_loss,
-    find_hole_loss, find_tail_loss, finish_repair,
+    find_hole_effects, find_tail_loss, finish_repair,
 };
 use sierradb::{Database, OpenError, Problem, VerifyOptions};
 use sierradb_io::Io;
@@ -35,6 +35,8 @@ pub(super) struct Operator {
     /// The index of the last frame that `--accept-tail-loss` has kept.
     cut: Option<u64>,
     holes: Vec<HoleLoss>,
+    /// The number of erasures and trims that the repairs have reported as lost.
+    pub(super) lost_removals: u64,
     has_started_server: bool,
     is_interrupted: bool,
 }
@@ -60,13 +62,14 @@ impl Operator {
                     }
                 }
             }
-            match find_hole_loss(io, dir(), self.bucket).await {
+            match find_hole_effects(io, dir(), self.bucket).await {
                 Err(RepairError::LogSound { .. }) => return Ok(true),
                 Err(RepairError::Unindexed { .. } | RepairError::Read(_)) => {
                     self.rebuild_indexes(io).await?;
                 }
                 found => {
-                    let loss = found?;
+                    let (loss, removals) = found?;
+                    self.lost_removals += removals.lost_notes;
                     self.holes.push(loss.clone());
                     accept_hole(io, dir(), &loss).await?;
                 }
