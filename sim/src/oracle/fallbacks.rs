@@ -29,6 +29,10 @@ pub enum Cause {
     Restart,
     /// Events were erased or trimmed.
     Removal,
+    /// A sealed segment became active again because its successor was empty, so its index files are outdated.
+    Reopened,
+    /// A data directory was used in a copy of the cluster.
+    Fork,
     /// The disk was full.
     FullDisk,
     /// Secondary indexes were corrupted or deleted.
@@ -41,18 +45,20 @@ pub enum Cause {
 
 /// The coverage marks of fallbacks, and what explains them apart from [`Cause::BadDisk`].
 #[rustfmt::skip]
-const FALLBACKS: [(&[Cause], &[&str]); 7] = [
+const FALLBACKS: [(&[Cause], &[&str]); 10] = [
     (&[], &[
         "recovery.damage", "recovery.both_slots_bad", "recovery.removals_discarded", "recovery.unreadable_space_renewed",
         "scrub.damage_found", "damage.sound_again", "segment.sealed_around_damage", "segment.seal_hopeless",
         "segment.seal_sync_failed", "space.sync_failed", "space.prepare_failed", "log.mended", "replica.damage_cleared",
-        "replica.diverged", "replica.disk_failed",
+        "replica.disk_failed",
     ]),
     (&[Cause::BadIndex], &[
-        "recovery.index_refused", "recovery.checkpoint_beyond_log", "index.rebuilt_while_serving", "index.run_refused",
-        "index.run_dropped", "index.merge_unreadable",
+        "recovery.checkpoint_beyond_log", "index.rebuilt_while_serving", "index.run_dropped", "index.merge_unreadable",
     ]),
-    (&[Cause::BadSecondary], &["secondary.stale", "secondary.corrupt"]),
+    (&[Cause::BadIndex, Cause::Reopened], &["recovery.index_refused", "index.run_refused"]),
+    (&[Cause::BadSecondary, Cause::Reopened], &["secondary.stale"]),
+    (&[Cause::BadSecondary], &["secondary.corrupt"]),
+    (&[Cause::Fork], &["replica.diverged"]),
     (&[Cause::BadSecondary, Cause::FullDisk], &["secondary.build_failed"]),
     (&[Cause::FullDisk], &["compaction.failed", "redaction.failed"]),
     (&[Cause::Restart], &["recovery.index_rebuilt"]),
@@ -78,11 +84,14 @@ impl Cause {
 /// # Errors
 /// Fails if one belongs to a fallback that none of `causes` explains.
 pub fn explained(marks: &BTreeMap<Site, u64>, causes: &[Cause]) -> Checked {
+    let is_reached = |name| marks.contains_key(&Site::new(name));
+    let mut causes = causes.to_vec();
+    causes.extend(is_reached("recovery.index_without_successor").then_some(Cause::Reopened));
     let unexplained = FALLBACKS.iter().filter(|(excuses, _)| {
         !causes.iter().any(|it| *it == Cause::BadDisk || excuses.contains(it))
     });
     unexplained.flat_map(|(_, names)| *names).try_for_each(|name| {
-        require(!marks.contains_key(&Site::new(name)), "fallbacks", name, || {
+        require(!is_reached(*name), "fallbacks", name, || {
             format!("the store took this fallback, which {causes:?} cannot explain")
         })
     })
@@ -93,7 +102,7 @@ pub fn explained(marks: &BTreeMap<Site, u64>, causes: &[Cause]) -> Checked {
 /// # Errors
 /// Fails if a full segment lacks one of its index files.
 pub fn indexed(host: &SimHost) -> Checked {
-    let logs = logs(host);
+    let logs = logs(host, HEADER_BYTES);
     let full = logs.iter().flat_map(|log| log.iter().rev().skip(1));
     full.flat_map(|it| ["idx", "sdx"].map(|kind| it.with_extension(kind)))
         .try_for_each(|path| require_file(host, &path, 0))
@@ -105,7 +114,7 @@ pub fn indexed(host: &SimHost) -> Checked {
 /// Fails if the next startup would have to scan an active segment that begins with an event.
 pub fn saved(host: &SimHost) -> Checked {
     let has_events = |path: &&PathBuf| is_nonzero(host, path, HEADER_BYTES + EVENT_COUNT_OFFSET);
-    logs(host).iter().filter_map(|log| log.last()).filter(has_events).try_for_each(|active| {
+    logs(host, 0).iter().filter_map(|log| log.last()).filter(has_events).try_for_each(|active| {
         require_file(host, &active.with_extension("ckp"), FIRST_DELTA_OFFSET)?;
         require_file(host, &active.with_file_name("unsealed.sdx"), 0)
     })
@@ -125,13 +134,13 @@ pub fn reused(host: &SimHost, before: &BTreeMap<Site, u64>) -> Checked {
     })
 }
 
-/// Returns the paths of the segments that hold frames, for each bucket and in order.
-fn logs(host: &SimHost) -> Vec<Vec<PathBuf>> {
+/// Returns the paths of the segments that have data at `offset`, for each bucket and in order.
+fn logs(host: &SimHost, offset: u64) -> Vec<Vec<PathBuf>> {
     let buckets = Path::new(DIR).join("buckets");
     let is_used = |path: &PathBuf| {
         path.extension().is_some_and(|it| it == "seg")
             && path.ancestors().nth(2) == Some(&buckets)
-            && is_nonzero(host, path, HEADER_BYTES)
+            && is_nonzero(host, path, offset)
     };
     let used: Vec<_> = host.files().into_iter().map(|(path, _)| path).filter(is_used).collect();
     used.chunk_by(|one, next| one.parent() == next.parent()).map(<[_]>::to_vec).collect()

@@ -65,7 +65,9 @@ fn check_boot(events: &[DiskEvent]) -> Checked {
         match event.action {
             Fail => has_failed = true,
             Unlock => forbid("left", &|it| {
-                !has_failed && is_near(place(it), &event.path) && !may_be_lost(it)
+                let is_excused =
+                    may_be_lost(it) || it.task != event.task && is_left_by_recovery(it);
+                !has_failed && is_near(place(it), &event.path) && !is_excused
             })?,
             Sync => unsynced.retain(|it| !writes_file(it)),
             SyncDir => unsynced.retain(|it| {
@@ -89,10 +91,10 @@ fn depends_on(event: &DiskEvent, change: &DiskEvent) -> bool {
         return false;
     }
     match (&event.action, kind(path)) {
+        // A restore clears the staging directory of an earlier attempt in any order.
+        (Remove, _) if change.action == Remove && is_below(path, "restore.partial") => false,
         // These files declare that the rest of their directory is complete.
-        (Rename(_), "manifest" | "backup" | "cluster") | (Remove, "cluster") => {
-            !may_be_lost(change)
-        }
+        (Rename(_), "manifest" | "cluster") | (Remove, "cluster") => !may_be_lost(change),
         // These files mark a bucket whose other files are being replaced or deleted.
         (Rename(_) | Remove, "replacing") | (Remove, "removed") => true,
         // The journal protects the frames that are being overwritten.
@@ -113,10 +115,17 @@ fn may_be_lost(change: &DiskEvent) -> bool {
         "LOCK" | "tmp" | "ckp" => true,
         // Obsolete files are deleted again if they come back.
         "idx" | "sdx" | "redaction" | "corrupt" | "new" if change.action == Remove => true,
-        // A server ignores the staging directory of a finished restore.
+        // A server ignores the staging directory of a restore, and the next restore clears it.
         "partial" => true,
+        _ if change.action == Remove && is_below(path, "restore.partial") => true,
         _ => is_below(path, "debug"),
     }
+}
+
+/// Returns whether recovery may make such a change without a sync. It rewrites frames with the same bytes before it
+/// learns that they are durable, and it recreates a missing state file at every startup.
+fn is_left_by_recovery(change: &DiskEvent) -> bool {
+    matches!((&change.action, kind(&change.path)), (Write, "seg") | (Create, "state"))
 }
 
 fn violation(code: &str, change: &DiskEvent, event: &DiskEvent) -> Violation {

@@ -322,6 +322,7 @@ impl Course<'_> {
         causes.extend(has_restarted.then_some(Cause::Restart));
         causes.extend((has_restarted && has_find).then_some(Cause::BadSecondary));
         causes.extend(self.spec.has_removals().then_some(Cause::Removal));
+        causes.extend(self.stage.counts.borrow().get("divergences").map(|_| Cause::Fork));
         causes
     }
 
