@@ -1,5 +1,6 @@
 //! The interface for sending frames between cluster nodes.
 
+use std::convert::Infallible;
 use std::net::SocketAddr;
 
 use bytes::Bytes;
@@ -133,4 +134,10 @@ pub trait ClusterLink: Send + Sync {
     /// Marks the peer process on the connection `epoch` as refused, so that another process with the same node id may
     /// take over the link.
     fn refuse_peer(&self, _peer: NodeId, _epoch: LinkEpoch) {}
+
+    /// Returns a future to poll while waiting for a reply, with which the simulator detects a wait without a timeout.
+    #[doc(hidden)]
+    fn watchdog(&self) -> Option<Fut<'static, Infallible>> {
+        None
+    }
 }

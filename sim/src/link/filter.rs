@@ -1,11 +1,20 @@
 //! Drops or rewrites single messages between nodes, while their link stays up.
 
+use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use bytes::{Buf, Bytes};
 use sierradb_io::{Class, ClusterLink, Fut, LinkEpoch, LinkEvent, NodeId, Proof, SendError};
+
+use crate::workload::stage::sleep_ms;
+
+/// The longest time that a node may wait for a reply. This is twice the timeout of a request.
+const MAX_WAIT_MS: u64 = 4_000;
+
+/// A wait is measured in steps of this length, so that a pause or a stall of any length counts as one step.
+const WAIT_STEP_MS: u64 = 250;
 
 /// A link whose outgoing frames pass through a function.
 pub struct Filtered<F> {
@@ -19,6 +28,17 @@ impl<F: Fn(NodeId, Class, Bytes) -> Option<Bytes> + Send + Sync> ClusterLink for
     fn try_send(&self, peer: NodeId, class: Class, body: Bytes) -> Result<(), SendError> {
         (self.filter)(peer, class, body)
             .map_or(Ok(()), |body| self.link.try_send(peer, class, body))
+    }
+
+    fn watchdog(&self) -> Option<Fut<'static, Infallible>> {
+        Some(Box::pin(async {
+            let mut waited_ms = 0;
+            loop {
+                assert!(waited_ms < MAX_WAIT_MS, "a request to another node has no timeout");
+                sleep_ms(WAIT_STEP_MS).await;
+                waited_ms += WAIT_STEP_MS;
+            }
+        }))
     }
 
     fn local(&self) -> NodeId {

@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use futures_util::future::join4;
 use sierradb_io::{Io, NodeId};
-use tokio::sync::oneshot;
 
 use super::blockage::Blockages;
 use super::divergence::{self, Verified};
@@ -13,7 +12,7 @@ use super::history::{self, History};
 use crate::message::rpc::{Content, RepairCall};
 use crate::node::Shared;
 use crate::replication::handle::ReplicaHandle;
-use crate::rpc::calls::CallId;
+use crate::rpc::calls::{CallId, Reply};
 
 /// The node-wide state of the repair modules.
 pub(crate) struct Repairs {
@@ -47,11 +46,7 @@ impl Shared {
     }
 
     /// Sends a repair request, unless the node is down or its release does not support it.
-    pub(super) fn ask_repair(
-        &self,
-        node: NodeId,
-        call: RepairCall,
-    ) -> Option<oneshot::Receiver<Content>> {
+    pub(super) fn ask_repair(&self, node: NodeId, call: RepairCall) -> Option<Reply> {
         (self.protocol_of(node) >= 1).then(|| self.calls.ask(node, Content::Repair(call)).ok())?
     }
 

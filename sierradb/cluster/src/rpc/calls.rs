@@ -3,13 +3,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use futures_util::future::Either;
 use sierradb::Database;
-use sierradb_io::{Class, ClusterLink, Io, LinkEpoch, Mono, NodeId, SendError, mutant, site};
+use sierradb_io::{Class, ClusterLink, Fut, Io, LinkEpoch, NodeId, SendError, mutant};
 use tokio::sync::{Notify, oneshot};
 
-use crate::limits::CALL_TIMEOUT;
 use crate::message::rpc::{Content, Envelope};
 use crate::node::Shared;
+
+/// The future of a reply. It is boxed only in simulation.
+pub(crate) type Reply =
+    Either<oneshot::Receiver<Content>, Fut<'static, Result<Content, oneshot::error::RecvError>>>;
 
 /// Identifies a request between this node and `peer`. The reply repeats its number.
 #[derive(Clone, Copy)]
@@ -20,7 +24,6 @@ pub(crate) struct CallId {
 
 /// Tracks a node's outgoing requests and the order of incoming ones.
 pub(crate) struct Calls {
-    io: Io,
     link: Arc<dyn ClusterLink>,
     /// The local database. Outgoing messages carry its order clock (the clock that orders events across buckets).
     database: Database,
@@ -32,8 +35,7 @@ pub(crate) struct Calls {
 #[derive(Default)]
 struct CallTable {
     last_number: u64,
-    /// The peer, the time and the caller of each request that has no reply yet.
-    waiting: BTreeMap<u64, (NodeId, Mono, oneshot::Sender<Content>)>,
+    waiting: BTreeMap<u64, (NodeId, oneshot::Sender<Content>)>,
     /// The size of `waiting` at which abandoned requests are next removed.
     sweep_at: usize,
     /// The link epoch and number of each peer's last request.
@@ -69,7 +71,7 @@ impl Calls {
             false => io.entropy().stream("calls", 0).next_u64() / 2,
         };
         let state = Mutex::new(CallTable { last_number, ..CallTable::default() });
-        Self { io: io.clone(), link, database, state, worked: Notify::new() }
+        Self { link, database, state, worked: Notify::new() }
     }
 
     fn lock(&self) -> MutexGuard<'_, CallTable> {
@@ -80,12 +82,16 @@ impl Calls {
     ///
     /// # Errors
     /// Fails if the request cannot be queued.
-    pub(crate) fn ask(
-        &self,
-        peer: NodeId,
-        content: Content,
-    ) -> Result<oneshot::Receiver<Content>, SendError> {
-        self.ask_numbered(peer, content).map(|(_, told)| told)
+    pub(crate) fn ask(&self, peer: NodeId, content: Content) -> Result<Reply, SendError> {
+        let (_, told) = self.ask_numbered(peer, content)?;
+        let Some(watchdog) = self.link.watchdog() else { return Ok(Either::Left(told)) };
+        Ok(Either::Right(Box::pin(async move {
+            tokio::select! {
+                biased; // the watchdog never completes
+                told = told => told,
+                never = watchdog => match never {},
+            }
+        })))
     }
 
     /// Like `ask`, but also returns the request number.
@@ -109,10 +115,10 @@ impl Calls {
         )?;
         let (tell, told) = oneshot::channel();
         if state.waiting.len() >= state.sweep_at {
-            state.waiting.retain(|_, (.., waiting)| !waiting.is_closed());
+            state.waiting.retain(|_, (_, waiting)| !waiting.is_closed());
             state.sweep_at = 2 * state.waiting.len() + 64;
         }
-        state.waiting.insert(number, (peer, self.io.clock().now(), tell));
+        state.waiting.insert(number, (peer, tell));
         Ok((number, told))
     }
 
@@ -131,8 +137,8 @@ impl Calls {
     /// Delivers a reply to the caller that is waiting for it.
     pub(crate) fn answered(&self, id: CallId, content: Content) {
         let mut state = self.lock();
-        let is_asked = state.waiting.get(&id.number).is_some_and(|(asked, ..)| *asked == id.peer);
-        if is_asked && let Some((.., tell)) = state.waiting.remove(&id.number) {
+        let is_asked = state.waiting.get(&id.number).is_some_and(|(asked, _)| *asked == id.peer);
+        if is_asked && let Some((_, tell)) = state.waiting.remove(&id.number) {
             tell.send(content).unwrap_or_default(); // the caller may have given up
         }
     }
@@ -184,17 +190,8 @@ impl Calls {
         }
     }
 
-    /// Tells the simulator if a caller still waits for a reply long after any timeout should have ended the wait.
-    pub(crate) fn mark_overdue(&self) {
-        let oldest =
-            self.lock().waiting.values().find(|(.., tell)| !tell.is_closed()).map(|it| it.1);
-        if oldest.is_some_and(|sent| self.io.clock().now().since(sent) > 5 * CALL_TIMEOUT) {
-            self.io.mark(site!("call.overdue"));
-        }
-    }
-
     /// Fails all pending requests to `peer`, whose link is down.
     pub(crate) fn lost(&self, peer: NodeId) {
-        self.lock().waiting.retain(|_, (asked, ..)| *asked != peer);
+        self.lock().waiting.retain(|_, (asked, _)| *asked != peer);
     }
 }

@@ -285,10 +285,7 @@ impl Shared {
             Content::Watch { bucket_id, known } => {
                 watermarks::answer(self, id, bucket_id, known);
             }
-            Content::Report(report) => {
-                self.calls.mark_overdue();
-                self.hear_report(peer, (epoch, number), report);
-            }
+            Content::Report(report) => self.hear_report(peer, (epoch, number), report),
             Content::Amend(amendment) => {
                 // Ignore a node table change that arrives out of order, because it could undo a later decision of an
                 // operator.

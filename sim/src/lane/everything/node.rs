@@ -15,17 +15,11 @@ use super::fleet::{Fleet, Halt, Launch, Machine, Standing};
 use crate::disks::DIR;
 use crate::link::filter::Losses;
 use crate::net::WorldNet;
-use crate::violation::{Checked, Violation, require};
+use crate::violation::Violation;
 use crate::workload::stage::Stage;
 
 /// Minimum delay before restarting a server that has exited.
 const START_AGAIN_MS: u64 = 200;
-
-/// This long after the faults, every request between nodes that they have delayed or lost must have timed out.
-const CALLS_END_MS: u64 = 11_000;
-
-/// The interval between checks for requests that have not timed out.
-const CALLS_CHECK_MS: u64 = 500;
 
 /// A machine with its server.
 pub(super) struct Node {
@@ -34,8 +28,6 @@ pub(super) struct Node {
     pub(super) number: usize,
     pub(super) stage: Rc<Stage>,
     pub(super) losses: Arc<Losses>,
-    /// How often the server had reported an overdue request at the last check.
-    overdue: u64,
     life: Rc<Life>,
     /// The earliest restart time, if the server is down.
     up_at_ms: Option<u64>,
@@ -131,7 +123,6 @@ impl Node {
             number,
             stage: Rc::clone(stage),
             losses,
-            overdue: 0,
             life,
             up_at_ms: Some(0),
             armed: (CrashKind::Kill, 0),
@@ -207,9 +198,6 @@ impl Node {
         if self.is_last {
             return Ok(None);
         }
-        if now_ms.is_multiple_of(CALLS_CHECK_MS) {
-            self.check_calls(now_ms)?;
-        }
         let failure = self.notice_end(sim, now_ms);
         match self.machine().halt.get() {
             Some(Halt::Shutdown) if self.is_up() => self.stop(0),
@@ -236,14 +224,6 @@ impl Node {
             self.machine().down_until_ms.set(now_ms);
         }
         Ok(failure)
-    }
-
-    fn check_calls(&mut self, now_ms: u64) -> Checked {
-        let before = std::mem::replace(&mut self.overdue, self.host.mark_hits("call.overdue"));
-        let is_excused = now_ms <= self.stage.fleet.spec.settings.faults_ms + CALLS_END_MS;
-        require(is_excused || self.overdue == before, "liveness", "call-hangs", || {
-            format!("{} waits for a reply from another node without a timeout", self.name)
-        })
     }
 
     fn notice_end(&mut self, sim: &mut Sim<'_>, now_ms: u64) -> Option<String> {

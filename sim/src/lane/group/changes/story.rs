@@ -149,8 +149,15 @@ impl Story {
             0 if is_sound => self.old_node = Some(NodeId(u32::from(node) + 1)),
             1 if !self.is_undisturbed => self.lost_change_ms = Some(draw.between(3_000, 8_500)),
             2 if !self.is_undisturbed => {
-                let scene = Scene { faults_ms: spec.faults_ms, nodes: spec.nodes, clients: 0 };
-                spec.nemesis.extend(error_in_greeting(draw, node, &scene));
+                let mut scene = Scene { faults_ms: spec.faults_ms, nodes: spec.nodes, clients: 0 };
+                // Founders obey a refusal only until the node table first changes, so the changes come after the error.
+                if self.founders > 1 {
+                    scene.nodes = u8::try_from(self.founders).unwrap_or(spec.nodes);
+                    spec.nemesis.clear();
+                    self.wishes.iter_mut().for_each(|(at_ms, _)| *at_ms = 6_000.max(*at_ms));
+                    scene.faults_ms = 5_000;
+                }
+                spec.nemesis.extend(error_in_greeting(draw, node % scene.nodes, &scene));
             }
             _ => {}
         }
