@@ -1,8 +1,7 @@
 //! Hooks for the simulator: coverage marks, injected delays, randomized limits, deliberate bugs and trace events.
 
+use std::any::Any;
 use std::fmt;
-
-use bytes::Bytes;
 
 use crate::Fut;
 
@@ -121,30 +120,9 @@ pub trait Probe: Send + Sync {
         false
     }
 
-    /// Returns the events in this machine's log of `bucket`, up to the first corrupt frame. The last ones may be
-    /// uncommitted. Reading takes no simulated time but much real time, so most calls of a busy `site` return `None`.
-    fn log(&self, _site: Site, _bucket: u16) -> Option<Vec<LoggedEvent>> {
+    /// Returns this machine's log `number` as the simulator decodes it, in a type that the store defines. Reading takes
+    /// no simulated time but much real time, so most calls of a busy `site` return `None`.
+    fn log(&self, _site: Site, _number: u16) -> Option<Box<dyn Any>> {
         None
     }
-}
-
-/// An event that the simulator has read from a disk with its own decoder.
-#[derive(Debug, Clone)]
-#[expect(missing_docs, reason = "these are the fields of the file format")]
-pub struct LoggedEvent {
-    pub segment: u64,
-    pub frame_offset: u64,
-    pub is_note: bool,
-    pub is_redacted: bool,
-    pub id: u128,
-    pub partition: u16,
-    pub partition_key: u128,
-    pub sequence: u64,
-    pub stream_id: Bytes,
-    pub version: u64,
-    pub timestamp_ns: u64,
-    pub name: Bytes,
-    pub metadata: Bytes,
-    pub payload: Bytes,
-    pub tags: Vec<Bytes>,
 }

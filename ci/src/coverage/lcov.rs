@@ -56,10 +56,10 @@ fn parse_line(line: &str) -> Option<(usize, bool)> {
     Some((fields.next()?.parse().ok()?, fields.next()? != "0"))
 }
 
-/// Returns whether `path` is product code that the simulator can run.
+/// Returns whether `path` is product code that the simulator can run, and not one of its own checks.
 pub(crate) fn is_measured(path: &Path) -> bool {
     let is_in = |list: &[&str]| list.iter().any(|entry| path.starts_with(entry));
-    is_in(&MEASURED) && !is_in(EXCLUDED)
+    is_in(&MEASURED) && !is_in(EXCLUDED) && !path.ends_with("recompute.rs")
 }
 
 /// Returns the first and last line number of each uncovered range. Lines without code do not split a range.

@@ -1,18 +1,19 @@
 //! The configuration of a simulated host. It uses no floats, so that runs are identical on all platforms.
 
+use std::any::Any;
 use std::collections::BTreeSet;
 use std::sync::OnceLock;
 
 use super::fault::FaultRates;
 use super::num::mix;
-use crate::{LoggedEvent, Prng};
+use crate::Prng;
 
 /// Reads a host's file like [`SimHost::read_current`](super::SimHost::read_current).
 type ReadFile<'a> = &'a dyn Fn(&str, u64, &mut [u8]) -> Option<u64>;
 
 /// Decodes the log of a bucket, or declines to. The last argument is a random number below the number of calls that the
 /// call site has made, so a fixed bound on it makes the work grow only logarithmically.
-type ReadLog = fn(ReadFile<'_>, u16, u64) -> Option<Vec<LoggedEvent>>;
+type ReadLog = fn(ReadFile<'_>, u16, u64) -> Option<Box<dyn Any>>;
 
 /// The settings of a simulated host, which are fixed before the run.
 #[derive(Debug, Clone)]

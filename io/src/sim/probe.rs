@@ -1,5 +1,6 @@
 //! The simulator's `Probe`: coverage marks, injected delays, randomized limits, deliberate bugs and the trace hash.
 
+use std::any::Any;
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt::Write;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -12,7 +13,7 @@ use super::config::{Seeded, SimConfig, TraceLevel};
 use super::host::HostShared;
 use super::knobs::Knobs;
 use super::num::{below, mix};
-use crate::{DiskOp, Fut, LoggedEvent, Prng, Probe, Site};
+use crate::{DiskOp, Fut, Prng, Probe, Site};
 
 /// One line of a trace.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -212,7 +213,7 @@ impl Probe for SimProbe {
         self.host.config.read_log.get().is_some() && self.host.is_running(self.boot)
     }
 
-    fn log(&self, site: Site, bucket: u16) -> Option<Vec<LoggedEvent>> {
+    fn log(&self, site: Site, bucket: u16) -> Option<Box<dyn Any>> {
         let draw = self.host.probe.draw(self.host.root, site);
         let calls = *self.host.probe.state().hits.get(&site)?;
         let disk = self.host.disk();

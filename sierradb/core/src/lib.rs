@@ -69,6 +69,8 @@ pub use base::options::{DatabaseOptions, Preallocate};
 #[doc(hidden)]
 pub use base::order::{ClosedBucket, Horizon};
 #[doc(hidden)]
+pub use base::recompute::LoggedEvent;
+#[doc(hidden)]
 pub use base::removal;
 pub use base::search_query::{Matches, Search};
 pub use base::stats::{

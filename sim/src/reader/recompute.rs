@@ -1,6 +1,8 @@
 //! Enables the product's checks of its derived state (`Io::recompute`), and reads the logs that they compare it with.
 
-use sierradb_io::LoggedEvent;
+use std::any::Any;
+
+use sierradb::LoggedEvent;
 use sierradb_io::sim::SimConfig;
 
 use super::{Image, LogReader};
@@ -31,12 +33,12 @@ pub fn enable(machine: &SimConfig) {
     }
 }
 
-fn read_log(read: ReadFile<'_>, bucket: u16, draw: u64) -> Option<Vec<LoggedEvent>> {
+fn read_log(read: ReadFile<'_>, bucket: u16, draw: u64) -> Option<Box<dyn Any>> {
     if draw >= EFFORT {
         return None;
     }
     let files = Files { read, dir: format!("{DIR}/buckets/{bucket:05}/") };
-    let (mut reader, mut log) = (LogReader::new(bucket), Vec::new());
+    let (mut reader, mut log) = (LogReader::new(bucket), Vec::<LoggedEvent>::new());
     while let Ok(frame) = reader.next_frame(&files) {
         log.extend(frame.events.into_iter().map(|it| LoggedEvent {
             segment: frame.segment,
@@ -56,5 +58,5 @@ fn read_log(read: ReadFile<'_>, bucket: u16, draw: u64) -> Option<Vec<LoggedEven
             tags: it.tags,
         }));
     }
-    Some(log)
+    Some(Box::new(log))
 }

@@ -35,6 +35,7 @@ pub(crate) mod membership;
 pub mod note;
 pub(crate) mod options;
 pub(crate) mod order;
+pub(crate) mod recompute;
 pub mod removal;
 pub(crate) mod search_query;
 pub(crate) mod sorted;

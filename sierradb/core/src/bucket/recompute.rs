@@ -4,13 +4,14 @@
 
 use std::collections::BTreeMap;
 
-use sierradb_io::{LoggedEvent, Probe, Site};
+use sierradb_io::{Probe, Site};
 use sierradb_protocol::StreamId;
 use sierradb_protocol::id::default_partition_key;
 use uuid::Uuid;
 
 use super::running::Bucket;
 use crate::base::hash::{Term, check_word, event_id_hash, term_hash};
+use crate::base::recompute::LoggedEvent;
 use crate::index::lookup::{LiveSegment, Segments, live_hash};
 use crate::index::memory::live::{EventAt, LiveIndex};
 use crate::index::secondary::rows::RowQuery;
@@ -25,7 +26,7 @@ impl Bucket {
         else {
             return;
         };
-        let Some(mut log) = probe.log(site, self.id) else { return };
+        let Some(mut log) = LoggedEvent::read_all(probe, site, self.id) else { return };
         log.retain(|it| (it.segment, it.frame_offset) < (active.file.number, active.used_len));
         if (log.len() as u64) < count {
             return; // a frame is corrupt

@@ -3,11 +3,10 @@
 use std::collections::BTreeMap;
 use std::hash::Hash;
 
-use sierradb_io::LoggedEvent;
-
 use super::block_cache::BlockCache;
 use super::clock::{Clock, ENTRY_OVERHEAD};
 use super::streams::{Entry, StreamCache};
+use crate::base::recompute::LoggedEvent;
 
 impl<K: Hash + Eq> Clock<K> {
     fn recompute(&self) {

@@ -1,10 +1,9 @@
 //! Checks the bitmaps of removed events against the removal records in simulation.
 
-use sierradb_io::LoggedEvent;
-
 use super::state::Bugs;
 use super::{EventSet, RemovalState};
 use crate::base::note::NoteStream;
+use crate::base::recompute::LoggedEvent;
 use crate::base::removal::Removal;
 
 impl RemovalState {

@@ -1,5 +1,6 @@
 //! Checks in simulation that the next leader would load the progress that this leader has in memory.
 
+use sierradb::LoggedEvent;
 use sierradb::note::NoteStream;
 use sierradb_io::{Probe, Site};
 
@@ -15,7 +16,7 @@ impl Progress {
         if self.groups.is_empty() || self.has_unsaved() || self.needs_base {
             return;
         }
-        let Some(log) = probe.log(site, bucket_id) else { return };
+        let Some(log) = LoggedEvent::read_all(probe, site, bucket_id) else { return };
         let notes = |stream: NoteStream| {
             let id = stream.id();
             log.iter().filter(move |it| it.is_note && it.stream_id == id.as_bytes())

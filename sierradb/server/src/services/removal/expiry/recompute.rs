@@ -2,9 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use sierradb::LoggedEvent;
 use sierradb::note::NoteStream;
 use sierradb::removal::{Removal, Targets};
-use sierradb_io::{LoggedEvent, Probe, site};
+use sierradb_io::{Probe, site};
 
 use super::{Cursor, Cursors, Leader, Rule};
 
@@ -24,7 +25,7 @@ impl Cursors {
         if all.clone().next().is_none() || !leader.is_current() {
             return;
         }
-        let Some(log) = probe.log(site, leader.bucket_id) else { return };
+        let Some(log) = LoggedEvent::read_all(probe, site, leader.bucket_id) else { return };
         let Some(visible) = visible(&log, notes) else { return };
         for (partition, (rule, cursor)) in all {
             let end =
