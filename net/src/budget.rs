@@ -145,21 +145,21 @@ impl OutputBudget {
 
 /// A count of waiting tasks.
 #[derive(Debug, Default)]
-pub struct WaitCount(AtomicUsize);
+struct WaitCount(AtomicUsize);
 
 /// A guard that counts one waiting task until it is dropped.
 #[derive(Debug)]
-pub struct Waiting<'a>(&'a AtomicUsize);
+struct Waiting<'a>(&'a AtomicUsize);
 
 impl WaitCount {
     /// Counts the caller as waiting until the guard is dropped.
-    pub fn enter(&self) -> Waiting<'_> {
+    fn enter(&self) -> Waiting<'_> {
         self.0.fetch_add(1, Ordering::Relaxed);
         Waiting(&self.0)
     }
 
     /// Whether any task is waiting.
-    pub fn is_anybody(&self) -> bool {
+    fn is_anybody(&self) -> bool {
         self.0.load(Ordering::Relaxed) > 0
     }
 }

@@ -22,7 +22,7 @@ mod peeked;
 mod resp;
 mod tls;
 
-pub use budget::{OutputBudget, OutputLease, WaitCount, Waiting};
+pub use budget::{OutputBudget, OutputLease};
 pub use connection::{Connection, Reading, Turn};
 pub use link::{
     Call, LinkOptions, LinkPort, Links, ProbeError, host_and_port, multiaddr, socket_addr,

@@ -4,7 +4,6 @@
 //! served. So each read needs a permit. Permits are issued in small groups (rounds), and the thread serves requests
 //! between rounds.
 
-use sierradb_net::WaitCount;
 use tokio::sync::{Notify, Semaphore};
 use tokio::task::yield_now;
 
@@ -15,33 +14,29 @@ use crate::base::knobs::SUBSCRIPTION_READS_PER_ROUND;
 pub(crate) struct Turns {
     /// Permits for the subscription reads that may still start before other tasks get to run.
     left: Semaphore,
-    waiting: WaitCount,
-    /// Notified when a subscription starts waiting for a read permit.
-    wanted: Notify,
+    /// Notified when the last permit is taken.
+    exhausted: Notify,
 }
 
 impl Turns {
     pub(crate) fn new() -> Self {
         let left = Semaphore::new(SUBSCRIPTION_READS_PER_ROUND.get());
-        Self { left, waiting: WaitCount::default(), wanted: Notify::new() }
+        Self { left, exhausted: Notify::new() }
     }
 
     /// Waits for a permit to read one batch. Permits are granted in FIFO order.
     pub(crate) async fn next(&self) {
-        if let Ok(turn) = self.left.try_acquire() {
-            return turn.forget();
-        }
-        let _waiting = self.waiting.enter();
-        self.wanted.notify_one();
         self.left.acquire().await.expect("it is never closed").forget();
+        if self.left.available_permits() == 0 {
+            self.exhausted.notify_one();
+        }
     }
 
-    /// While any subscription is waiting, repeatedly yields to other tasks and then refills the read permits. Never
-    /// returns.
+    /// While no permit is left, repeatedly yields to other tasks and then refills the read permits. Never returns.
     pub(crate) async fn go_round(&self) {
         loop {
-            self.wanted.notified().await;
-            while self.waiting.is_anybody() {
+            self.exhausted.notified().await;
+            while self.left.available_permits() == 0 {
                 yield_now().await;
                 let used = SUBSCRIPTION_READS_PER_ROUND
                     .get()
@@ -56,7 +51,7 @@ impl Turns {
 mod tests {
     use std::cell::Cell;
 
-    use futures_util::future::{Either, join_all, select};
+    use futures_util::future::{Either, FutureExt, join_all, select};
 
     use super::*;
 
@@ -84,5 +79,22 @@ mod tests {
         assert!(matches!(runtime.block_on(all), Either::Left(_)));
         assert_eq!(read.get(), 300, "everybody comes to read");
         assert!(most.get() <= 2 * SUBSCRIPTION_READS_PER_ROUND.get(), "{} at once", most.get());
+    }
+
+    #[test]
+    fn the_scheduler_sleeps_while_a_subscription_with_a_permit_does_not_run() {
+        let (turns, mut polls) = (Turns::new(), 0);
+        let mut stalled = Box::pin(join_all((0..10).map(|_| turns.next())));
+        assert!(stalled.as_mut().now_or_never().is_none());
+        let mut rounds = Box::pin(turns.go_round());
+        let counted = std::future::poll_fn(|context| {
+            polls += 1;
+            assert!(polls < 100, "the scheduler is in a busy loop");
+            rounds.poll_unpin(context)
+        });
+        sierradb_io::sim::run(1, async |host| {
+            host.boot().timeout(std::time::Duration::from_secs(1), counted).await;
+        });
+        assert!(stalled.now_or_never().is_some());
     }
 }
