@@ -325,6 +325,11 @@ impl Future for Gated {
             }
             Err(payload) => {
                 self.end.host.note_panic(self.end.name, payload.as_ref());
+                // The panic shuts the boot's runtime down. A destructor that wakes a task during that shutdown panics
+                // too, which can abort the process, so leave the futures for `take_bodies`.
+                if self.end.host.config.dead_tasks == DeadTasks::Hold {
+                    self.gate.close();
+                }
                 resume_unwind(payload)
             }
         }
