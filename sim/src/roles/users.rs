@@ -184,7 +184,7 @@ pub(super) fn draw(draw: &mut Prng, spec: &mut RunSpec) -> Vec<Script<Step>> {
         times.into_iter().map(|at_ms| step(draw, kind, at_ms)).collect()
     };
     let mut admin = Vec::new();
-    for (kind, eighths, most) in MIX {
+    for (kind, eighths, most) in super::focus(spec, "users", &MIX) {
         if draw.chance(eighths, 8) {
             admin.extend(some(draw, kind, most, faults_ms));
         }
