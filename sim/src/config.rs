@@ -165,7 +165,7 @@ impl DiskSpec {
         machine.capacity_bytes = 1 << 30;
         // The checks add a sixth to a run of this lane, so only half of the runs have them.
         if !seed.is_multiple_of(2) {
-            crate::reader::recompute::enable(&machine);
+            crate::reader::recompute::enable(&mut machine);
         }
         machine.survival = pick(
             &mut draw,

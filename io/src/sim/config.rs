@@ -2,7 +2,6 @@
 
 use std::any::Any;
 use std::collections::BTreeSet;
-use std::sync::OnceLock;
 
 use super::fault::FaultRates;
 use super::num::mix;
@@ -65,8 +64,8 @@ pub struct SimConfig {
     pub clock: ClockConfig,
     /// The maximum bytes per read or write on the in-memory network, or 0 for no limit.
     pub net_chunk_bytes: u32,
-    /// The implementation of `Probe::log`. `Io::recompute` runs its checks once this is set.
-    pub read_log: OnceLock<ReadLog>,
+    /// The implementation of `Probe::log`. `Io::recompute` runs its checks only if this is set.
+    pub read_log: Option<ReadLog>,
 }
 
 impl Default for SimConfig {
@@ -97,7 +96,7 @@ impl Default for SimConfig {
             trace_lines: 0,
             clock: ClockConfig::default(),
             net_chunk_bytes: 0,
-            read_log: OnceLock::new(),
+            read_log: None,
         }
     }
 }

@@ -210,7 +210,7 @@ impl Probe for SimProbe {
     }
 
     fn recomputes(&self) -> bool {
-        self.host.config.read_log.get().is_some() && self.host.is_running(self.boot)
+        self.host.config.read_log.is_some() && self.host.is_running(self.boot)
     }
 
     fn log(&self, site: Site, bucket: u16) -> Option<Box<dyn Any>> {
@@ -222,7 +222,7 @@ impl Probe for SimProbe {
             image.read(offset, buf);
             Some(image.len())
         };
-        self.host.config.read_log.get()?(&read, bucket, below(draw, calls))
+        self.host.config.read_log?(&read, bucket, below(draw, calls))
     }
 
     fn event(&self, kind: &'static str, fields: &[(&'static str, u64)]) {

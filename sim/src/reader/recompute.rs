@@ -27,9 +27,9 @@ impl Image for Files<'_> {
 
 /// Enables the checks on a machine whose only database is in [`DIR`]. They stay off under the deliberate bugs of other
 /// checkers, because each such bug must prove that its own checker works.
-pub fn enable(machine: &SimConfig) {
+pub fn enable(machine: &mut SimConfig) {
     if machine.mutants.iter().all(|name| DERIVED.iter().any(|it| it.name == name)) {
-        machine.read_log.get_or_init(|| read_log);
+        machine.read_log = Some(read_log);
     }
 }
 

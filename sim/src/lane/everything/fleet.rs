@@ -175,7 +175,6 @@ impl Machine {
 impl Fleet {
     /// Creates the machines of `spec` on `hosts`.
     pub fn new(spec: Rc<RunSpec>, hosts: &[SimHost]) -> Self {
-        hosts.iter().map(SimHost::config).for_each(crate::reader::recompute::enable);
         let founders = usize::from(spec.settings.nodes);
         let machine = |(number, host): (usize, &SimHost)| Machine {
             name: format!("n{}", number + 1),

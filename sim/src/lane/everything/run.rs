@@ -131,6 +131,9 @@ pub fn run(spec: &RunSpec, options: &Options) -> Outcome {
     let machine = |number| {
         let mut config = spec.machine.config(number);
         config.mutants = options.mutants.clone();
+        if number <= u64::from(spec.machines()) {
+            crate::reader::recompute::enable(&mut config);
+        }
         if options.keeps_events {
             (config.trace, config.trace_lines) = (TraceLevel::Disk, HOST_LINES);
         }
