@@ -58,7 +58,7 @@ const fn members(name: &'static str, breaks: &'static str, budget_seeds: u64) ->
 
 /// The deliberate bugs that the simulation of an embedded store (`Lane::Disk`) must catch.
 #[rustfmt::skip]
-pub const DISK: [Mutant; 28] = [
+pub const DISK: [Mutant; 30] = [
     mutant("skip_sync", "an append is acknowledged without an fsync", 5),
     mutant("ack_before_sync", "an append is acknowledged before its fsync completes", 5),
     mutant("sync_begun_early", "an fsync starts before its data is written", 5),
@@ -87,6 +87,8 @@ pub const DISK: [Mutant; 28] = [
     mutant("id_time_too_narrow", "an index's time range excludes its newest event ids", 50),
     mutant("missing_log_passed", "recovery accepts a bucket whose segment files are missing", 100),
     mutant("half_transaction", "readers see part of a transaction", 20),
+    mutant("sound_run_refused", "startup refuses every merged index and builds it again", 200),
+    mutant("saved_index_refused", "startup ignores a saved secondary index that covers the whole log", 20),
 ];
 
 /// The deliberate bugs that the replication simulation (`Lane::Replica`) must catch.
@@ -162,7 +164,7 @@ pub const SERVERS: [Mutant; 30] = [
 
 /// The deliberate bugs that the simulation of membership changes (`Lane::Members`) must catch.
 #[rustfmt::skip]
-pub const MEMBERS: [Mutant; 9] = [
+pub const MEMBERS: [Mutant; 12] = [
     members("change_not_noted", "a membership change is written to the log but not to the state file", 20),
     members("learner_votes_empty", "a learner is promoted to voter before it has caught up", 50),
     members("replica_id_reused", "a new replica gets an id that was used before", 50),
@@ -172,6 +174,9 @@ pub const MEMBERS: [Mutant; 9] = [
     members("removed_goes_at_once", "a removed voter deletes its replica while the others may still need it", 200),
     members("old_table_amended", "two joining nodes get the same node number", 100),
     members("holder_forgotten", "a node is removed from the cluster while it is still a voter", 100),
+    members("cut_change_kept", "a truncated membership change stays in the state file", 400),
+    members("old_peer_gets_filters", "a peer with protocol 0 is sent filtered reads and conditional appends", 100),
+    members("unsaved_peer_dismissed", "a node that fails to save a peer's greeting refuses that peer permanently", 400),
 ];
 
 /// The deliberate bugs that recomputing derived state must catch.

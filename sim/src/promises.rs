@@ -37,7 +37,7 @@ const fn promise(
 }
 
 /// All promises, ordered by id.
-pub const PROMISES: [Promise; 39] = [
+pub const PROMISES: [Promise; 42] = [
     promise(
         "P1",
         "An acknowledged append is never lost, moved or changed, unless a request erases or trims it",
@@ -311,4 +311,7 @@ pub const PROMISES: [Promise; 39] = [
         "all",
         &[Everything],
     ).counted_by("forget: rules"),
+    promise("P40", "A change to a file or directory is synced before anything depends on it", &["syncs"], "all", &[Everything, Disk, Replica, Members]),
+    promise("P41", "Indexes and checkpoints are written, and are rebuilt only after a fault", &["fallbacks"], "all", &[Everything, Disk, Replica]),
+    promise("P42", "On an idle system, one append promptly wakes the readers that wait for it on any node", &["wake"], "all", &[Everything]),
 ];

@@ -21,7 +21,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use sierradb_io::{DirLock, Fut, Io, Shutdown, Task, TaskName};
+use sierradb_io::{DirLock, Fut, Io, Shutdown, Task, TaskName, site};
 use sierradb_protocol::PartitionId;
 use tokio::sync::{Notify, oneshot};
 use uuid::Uuid;
@@ -372,6 +372,7 @@ impl Store {
             tracing::warn!(
                 "timed out waiting for in-flight appends at shutdown; they were not acknowledged and may or may not be stored"
             );
+            self.io.mark(site!("store.close_timed_out"));
             writers.into_iter().for_each(Task::cancel);
         }
         self.stop.cancel();

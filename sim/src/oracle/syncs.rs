@@ -25,6 +25,10 @@ use crate::violation::{Checked, Violation};
 /// # Errors
 /// Fails if a sync is missing or late.
 pub fn check(host: &SimHost) -> Checked {
+    // A store whose disk stalls during a shutdown cancels its writers, and the next startup recovers as after a crash.
+    if host.mark_hits("store.close_timed_out") > 0 {
+        return check_unfinished(host);
+    }
     check_history(&host.take_history())
 }
 
@@ -73,7 +77,8 @@ fn check_boot(events: &[DiskEvent]) -> Checked {
             SyncDir => unsynced.retain(|it| {
                 is_write(it) || it.task != event.task || !is_in(place(it), &event.path)
             }),
-            Write | Truncate if unsynced.iter().any(|it| writes_file(it)) => {}
+            Write | Truncate
+                if unsynced.iter().any(|it| writes_file(it) && it.action == event.action) => {}
             Remove => {
                 unsynced.retain(|it| !writes_file(it) && !place(it).starts_with(&event.path));
                 unsynced.push(event);
@@ -99,6 +104,8 @@ fn depends_on(event: &DiskEvent, change: &DiskEvent) -> bool {
         (Rename(_) | Remove, "replacing") | (Remove, "removed") => true,
         // The journal protects the frames that are being overwritten.
         (Remove, "redaction") => kind(changed) == "seg",
+        // A repair that resumes truncates its new segment to the recorded length again.
+        (Remove, "seg") if change.action == Truncate && kind(changed) == "new" => false,
         // Log data is destroyed only after its copy or its replacement is durable.
         (Remove | Truncate, "seg") => {
             change.action != Remove && (is_below(changed, "damaged") || kind(changed) == "new")

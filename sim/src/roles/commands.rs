@@ -44,8 +44,6 @@ pub(super) const BUGS: &[Mutant] = &[
     server("reset_keeps_subscriptions", "subscriptions continue after RESET", 20),
     server("prefix_ignored", "ESTREAMS lists streams that do not have the prefix", 20),
     server("filtered_read_polls", "an append does not wake a blocking read that has a filter", 30),
-    Mutant { lane: crate::campaign::Lane::Disk, ..server("sound_run_refused", "startup refuses every merged index and builds it again", 200) },
-    Mutant { lane: crate::campaign::Lane::Disk, ..server("saved_index_refused", "startup ignores a saved secondary index that covers the whole log", 20) },
     server("block_ends_early", "EREAD waits for half of the time that BLOCK gives", 20),
     server("duplicate_unexplained", "DUPEVENT does not describe the stored event", 20),
     server("generated_id_misplaced", "a generated event id has the hash of another partition key", 20),

@@ -8,7 +8,6 @@ use sierradb_io::Prng;
 use sierradb_protocol::Value;
 
 use super::{RoleKind, Script, Seat, Timed};
-use crate::campaign::Lane;
 use crate::disks::{DIR, Device};
 use crate::lane::everything::fleet::{Launch, Standing};
 use crate::mutants::{Mutant, server, servers};
@@ -24,9 +23,6 @@ use crate::workload::stage::{now_ms, sleep_ms};
 pub(super) const BUGS: &[Mutant] = &[
     server("unfit_leader_stays", "a leader whose disk is full or stalled does not transfer its leadership", 400),
     Mutant { beside: Some(RoleKind::Groups), ..servers(3, "call_without_timeout", "a request to another node waits forever for a lost reply", 200) },
-    Mutant { lane: Lane::Members, ..server("cut_change_kept", "a truncated membership change stays in the state file", 400) },
-    Mutant { lane: Lane::Members, ..server("old_peer_gets_filters", "a peer with protocol 0 is sent filtered reads and conditional appends", 100) },
-    Mutant { lane: Lane::Members, ..server("unsaved_peer_dismissed", "a node that fails to save a peer's greeting refuses that peer permanently", 400) },
 ];
 
 /// The time allowed to detect a dead link (3 s), reconnect (1 s), elect a leader (2 s) and append.

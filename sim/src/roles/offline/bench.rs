@@ -13,6 +13,7 @@ use sierradb_io::{DiskOp, Io, Prng};
 
 use super::check::{same, violation};
 use super::directory::Directory;
+use crate::oracle::syncs;
 use crate::roles::scratch::run_apart;
 use crate::violation::{Checked, Violation};
 
@@ -41,6 +42,8 @@ pub(super) struct Bench {
     /// Descriptions of the changes made to the directory under test, for inclusion in violation messages.
     pub(super) actions: Vec<String>,
     counts: BTreeMap<&'static str, u64>,
+    /// The result of checking the syncs on the earlier contents of the disk.
+    synced: Checked,
 }
 
 /// The result, counters and trace hash of the work that `run` executed on the operator's machine.
@@ -66,8 +69,9 @@ pub(super) fn run<T: Send>(
     };
     let body = |host: SimHost| async move {
         let (io, actions, counts) = (host.boot(), Vec::new(), BTreeMap::new());
-        let mut bench = Bench { host, io, draw, actions, counts };
-        let result = Box::pin(work(&mut bench)).await.map_err(|mut found| {
+        let mut bench = Bench { host, io, draw, actions, counts, synced: Ok(()) };
+        let result = Box::pin(work(&mut bench)).await;
+        let result = result.and_then(|it| bench.check_syncs().map(|()| it)).map_err(|mut found| {
             found.detail = format!("{}; after: {}", found.detail, bench.actions.join("; "));
             found
         });
@@ -85,8 +89,13 @@ impl Bench {
         *self.counts.entry(name).or_default() += 1;
     }
 
+    fn check_syncs(&self) -> Checked {
+        self.synced.clone().and(syncs::check(&self.host))
+    }
+
     /// Empties the disk, and puts `directory` at [`DIR`].
     pub(super) fn load(&mut self, directory: &Directory) {
+        self.synced = self.check_syncs();
         self.host.heal();
         self.host.wipe();
         self.io = self.host.boot();

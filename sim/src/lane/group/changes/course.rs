@@ -23,6 +23,7 @@ use crate::lane::group::checks::check_marks;
 use crate::lane::group::{Book, DIR, SCRUB_INTERVAL, clients, watch};
 use crate::lane::replica::{self, Insight, ReplicaSpec, Seat};
 use crate::oracle::members::{Members, machine_of};
+use crate::oracle::syncs;
 use crate::violation::{Checked, Violation, require};
 
 /// Interval between polls of the disks and of each node's view of the cluster membership.
@@ -66,8 +67,15 @@ pub fn run(seed: u64, mutants: &BTreeSet<String>) -> Outcome {
         lives: Cell::new(0),
         machines: RefCell::default(),
     };
-    let outcome =
-        replica::run(&spec, &course, |seat| course.live(seat), |all| course.check_rest(all));
+    let outcome = replica::run(
+        &spec,
+        &course,
+        |seat| course.live(seat),
+        |all| {
+            course.check_rest(all)?;
+            all.iter().try_for_each(syncs::check_unfinished)
+        },
+    );
     let Book { mut counts, members, .. } = course.book.into_inner();
     counts.insert("boots", outcome.boots);
     counts.insert("changes", members.map_or(0, |members| members.count()));
