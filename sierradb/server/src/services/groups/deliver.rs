@@ -173,6 +173,7 @@ impl Plan<'_> {
             && self.position.has_failed_before(first.partition_sequence)
         {
             cursor.track(found.batch.stream()).advance(first.partition_sequence);
+            state.progress.touch(group.id);
             return Ok(None);
         }
         found.batch.events = found.events.len();
