@@ -29,14 +29,14 @@ use self::corrupt::Change;
 use self::machine::Mishap;
 use self::operator::Operator;
 use super::{Script, Seat, Seeded, Timed, seeded};
-use crate::mutants::{Mutant, server};
+use crate::mutants::{Mutant, server, servers};
 use crate::spec::RunSpec;
 use crate::violation::Checked;
 use crate::workload::stage::now_ms;
 
 #[rustfmt::skip]
 pub(super) const BUGS: &[Mutant] = &[
-    server("ends_read_one_by_one", "a backup reads the ends of the buckets at different times", 20),
+    servers(1, "ends_read_one_by_one", "a backup reads the ends of the buckets at different times", 20),
     server("moment_not_confirmed", "a cluster backup does not confirm that its snapshot is consistent", 100),
     server("copy_not_synced", "a backup completes before its files are synced", 20),
     server("restored_state_not_synced", "a restore does not sync the names of its state files", 20),
