@@ -63,19 +63,30 @@ pub enum Action {
 
 pub(super) fn draw(draw: &mut Prng, spec: &mut RunSpec) -> Vec<Script<Step>> {
     let faults_ms = spec.settings.faults_ms;
-    // Stop a node cleanly so that it hands its groups over, and sometimes crash it afterwards.
-    if draw.chance(1, 3) {
-        let node = u8::try_from(draw.below(spec.settings.nodes.into())).unwrap_or(0);
-        let at_ms = draw.between(faults_ms / 6, faults_ms / 2);
-        spec.nemesis.push(Scheduled { at_ms, act: Act::Stop { node, down_ms: 50 } });
-        let at_ms = at_ms + draw.below(faults_ms / 3 + 1);
-        let crash = Scheduled { at_ms, act: Act::Kill { node, down_ms: 50 } };
-        spec.nemesis.extend(draw.chance(2, 3).then_some(crash));
-    }
+    let mut visits = if draw.chance(1, 3) { hand_over(draw, spec) } else { Vec::new() };
     let actors = if draw.chance(1, 5) { 2 } else { 1 };
-    let mut visits =
-        if spec.settings.nodes > 2 && draw.chance(1, 4) { depose(draw, spec) } else { Vec::new() };
+    if spec.settings.nodes > 2 && draw.chance(1, 4) {
+        visits.extend(depose(draw, spec));
+    }
     (0..actors).map(|_| script(draw, faults_ms, std::mem::take(&mut visits))).collect()
+}
+
+/// Stops a node cleanly so that it hands its groups over, and sometimes crashes it afterwards. Returns actions that
+/// take a lease just before each restart, and compete for its partition just after.
+fn hand_over(draw: &mut Prng, spec: &mut RunSpec) -> Vec<(u64, Action)> {
+    let faults_ms = spec.settings.faults_ms;
+    let node = u8::try_from(draw.below(spec.settings.nodes.into())).unwrap_or(0);
+    let stop_ms = draw.between(faults_ms / 6, faults_ms / 2);
+    spec.nemesis.push(Scheduled { at_ms: stop_ms, act: Act::Stop { node, down_ms: 50 } });
+    let crash_ms = stop_ms + draw.below(faults_ms / 3 + 1);
+    let crash = Scheduled { at_ms: crash_ms, act: Act::Kill { node, down_ms: 50 } };
+    spec.nemesis.extend(draw.chance(2, 3).then_some(crash));
+    let around = |at_ms: u64| {
+        let rivals =
+            (0..WORKERS).flat_map(move |it| [100, 200].map(|ms| (at_ms + ms, Action::Client(it))));
+        rivals.chain([(at_ms.saturating_sub(150), Action::Visit(node))])
+    };
+    around(stop_ms).chain(around(crash_ms)).collect()
 }
 
 /// Schedules a node to be isolated and then paused, so that it resumes as a deposed leader. Returns `Visit` actions that
