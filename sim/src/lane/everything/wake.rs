@@ -98,11 +98,18 @@ async fn attempt(
         .replace("$partition", &place.0.to_string())
         .replace("$version", &world.ledger.borrow().version_floor(&place).to_string())
         .replace("$sequence", &world.ledger.borrow().sequence_floor(place.0).to_string())
-        .replace("$ms", if draw.chance(1, 2) { "0" } else { "60000" })
         .replace("$group", &group)
         .replace("$cursor", &cursor)
         .replace("$filter", &filter)
         .replace("$stream", &place.1);
+    // Reading many partitions can take a round trip for each, which is not part of the wake-up.
+    let mut read_ms = 0;
+    if request.contains("BLOCK") && !is_group {
+        let (mut reader, sent_ms) = (connect(stage, machine).await?, now_ms());
+        reader.ask_line(&line.replace(" BLOCK $ms", "")).await?;
+        read_ms = now_ms() - sent_ms;
+    }
+    let line = line.replace("$ms", if draw.chance(1, 2) { "0" } else { "60000" });
     let mut waiters = Vec::new();
     for _ in 0..if is_group { 1 } else { draw.between(1, 2) } {
         let mut waiter = connect(stage, machine).await?;
@@ -112,7 +119,7 @@ async fn attempt(
         }
         waiters.push(waiter);
     }
-    sleep_ms(draw.between(0, 300)).await;
+    sleep_ms(read_ms + draw.between(0, 300)).await;
 
     let plan = EventPlan { stream: 0, expect: Expect::Any, len: 10 };
     let (command, awaited) = single_append(world, usize::from(AUDIT), step, key, plan)?;
@@ -139,8 +146,8 @@ async fn attempt(
         }
     }
     let waited_ms = now_ms() - acked_ms;
-    tracing::debug!("{what} took {waited_ms} ms");
-    Ok((waited_ms > PROMPT_MS).then(|| format!("{what} took {waited_ms} ms")))
+    tracing::debug!("{what} took {waited_ms} ms, and {read_ms} ms without waiting");
+    Ok((waited_ms > PROMPT_MS + read_ms).then(|| format!("{what} took {waited_ms} ms")))
 }
 
 async fn connect(stage: &Stage, machine: usize) -> Result<Reader<'_>, Violation> {
