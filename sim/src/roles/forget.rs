@@ -27,7 +27,7 @@ use self::client::{Application, Client};
 use super::{Role, RoleKind, Script, Seat, Seeded, Timed, pick, seeded};
 use crate::config::Trouble;
 use crate::mutants::{Mutant, server, servers};
-use crate::nemesis::act::{Act, Failing, Moment, REMOVAL_MARKS, Scheduled};
+use crate::nemesis::act::{Act, Failing, Moment, Parted, REMOVAL_MARKS, Scheduled};
 use crate::spec::{GRACE, RunSpec};
 use crate::violation::{Checked, Violation};
 use crate::workload::draw::{clients, is_crowded};
@@ -149,7 +149,24 @@ pub(super) fn draw(draw: &mut Prng, spec: &mut RunSpec) -> Vec<Script<Step>> {
             script.insert(place, Timed { at_ms, step: Step { action, seed: draw.next_u64() } });
         }
     }
+    if spec.settings.nodes > 2 && draw.chance(1, 3) {
+        isolate_during_removals(draw, spec, &script);
+    }
     vec![script]
+}
+
+/// Cuts one node off just before some removals, so that the reads after their replies can meet a stale replica.
+fn isolate_during_removals(draw: &mut Prng, spec: &mut RunSpec, script: &[Timed<Step>]) {
+    let node = u8::try_from(draw.below(spec.settings.nodes.into())).unwrap_or(0);
+    let removals = script.iter().filter(|it| {
+        it.at_ms < spec.settings.faults_ms
+            && matches!(it.step.action, Action::Erase | Action::Trim | Action::Compact)
+    });
+    for &Timed { at_ms, .. } in removals.skip(1).take(2) {
+        let part = |peer| Act::Part { node, peer, how: Parted::Both, for_ms: 2_000 };
+        spec.nemesis
+            .extend((0..spec.settings.nodes).map(|peer| Scheduled { at_ms, act: part(peer) }));
+    }
 }
 
 /// Reschedules the `members` role's steps into the last third of the fault phase, so that replicas are added after some
