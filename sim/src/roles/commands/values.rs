@@ -409,7 +409,7 @@ impl Values for Samples<'_> {
             "partition_key" if self.needs_key() => draw.chance(19, 20),
             "version" | "filter" | "tag" | "text" | "event_name" => draw.chance(1, 3),
             "key" => self.needs_key() || draw.chance(1, 2),
-            "arguments" | "from" => draw.chance(4, 5),
+            "arguments" | "from" | "default" => draw.chance(4, 5),
             _ => draw.chance(1, 2),
         }
     }
