@@ -99,6 +99,8 @@ fn record(
         }
         // Another attempt has removed the node already.
         Some(text) if verb == Verb::Remove && text.contains("does not exist") => wish.verb = verb,
+        // The removal finished before it could be cancelled.
+        Some(text) if wish.verb == Verb::Remove && text.contains("does not exist") => {}
         Some(text) => {
             let is_explained = text.contains("nodes would remain") && verb != Verb::Keep;
             require(

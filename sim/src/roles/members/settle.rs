@@ -25,6 +25,7 @@ type States = BTreeMap<usize, &'static str>;
 pub(super) async fn run(operator: &mut Operator<'_>) -> Checked {
     operator.seat.does("waiting for the cluster to settle");
     resolve_doubts(operator).await?;
+    cancel_stuck_removals(operator).await?;
     let fleet = operator.seat.fleet();
     for machine in fleet.with_standing(Standing::Member) {
         operator.number_of(machine).await?;
@@ -44,6 +45,25 @@ pub(super) async fn run(operator: &mut Operator<'_>) -> Checked {
         operator.seat.stage.count("removed");
     }
     Ok(())
+}
+
+/// Returns whether a node is dead and too few others remain for the replication factor. The cluster then does not mark
+/// that node as `gone`, and may be unable to finish its moves.
+fn is_short_of_nodes(operator: &Operator<'_>) -> bool {
+    let fleet = operator.seat.fleet();
+    let is_kept = |it: &usize| operator.wishes.get(it).is_none_or(|wish| wish.verb == Verb::Keep);
+    let kept = fleet.with_standing(Standing::Member).into_iter().filter(is_kept).count();
+    operator.dead.as_ref().is_some_and(is_kept) && kept < fleet.factor.get().into()
+}
+
+/// Cancels the removals that may wait forever, because no healthy voter leaves a bucket that has a dead one.
+async fn cancel_stuck_removals(operator: &mut Operator<'_>) -> Checked {
+    for (machine, wish) in operator.wishes.clone() {
+        if wish.verb == Verb::Remove && is_short_of_nodes(operator) {
+            orders::send(operator, &[(machine, Verb::Keep, 0)]).await?;
+        }
+    }
+    resolve_doubts(operator).await
 }
 
 async fn resolve_doubts(operator: &mut Operator<'_>) -> Checked {
@@ -92,12 +112,7 @@ async fn compare(operator: &Operator<'_>) -> Checked {
             }
         }
     }
-    let kept =
-        fleet.with_standing(Standing::Member).iter().filter(|it| verb(it) == Verb::Keep).count();
-    // A dead node is marked as `gone` only if enough nodes remain for the replication factor.
-    if operator.dead.is_some_and(|dead| verb(&dead) == Verb::Keep)
-        && kept < fleet.factor.get().into()
-    {
+    if is_short_of_nodes(operator) {
         return Ok(());
     }
     let holders = compare_disks(operator, &states)?;
