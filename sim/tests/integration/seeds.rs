@@ -49,7 +49,8 @@ const FIXED_MEMBERS: [(u64, &str); 1] =
 
 /// Regression seeds for the full-server simulation (`Lane::Everything`). These failures are kept as seeds because
 /// shrinking them into repro files takes too long.
-const FIXED_SERVERS: [(u64, &str); 5] = [
+const FIXED_SERVERS: [(u64, &str); 6] = [
+    (0x552, "the lag of a group left out events that a follower had already served"),
     (0x33a, "the operator wiped a leaving node whose removal was waiting for a dead node"),
     (0x40c, "a group's step over the rest of a failed batch was not saved"),
     (0x237, "an oracle expected a node that died while it was joining to be marked as gone"),

@@ -39,7 +39,11 @@ pub(super) async fn run(
         EGroup::Wait { partition, sequence, timeout_ms, .. } => {
             Box::pin(here.wait(*partition, *sequence, Duration::from_millis(*timeout_ms))).await
         }
-        EGroup::Info(_) => partition_rows(service, &lead, group).map(Outcome::Partitions),
+        EGroup::Info(_) => {
+            // Confirm first, because followers can serve events that this node is still writing to its disk.
+            lead.confirm(service).await?;
+            return partition_rows(service, &lead, group).map(Outcome::Partitions);
+        }
         EGroup::Parked(_) => here.parked(),
         _ => Err(errors::internal("this request does not run on a leader").into()),
     };
