@@ -122,6 +122,7 @@ pub(super) async fn play(seat: &Seat, script: &[Timed<Step>]) -> Checked {
         };
         writer.race(draw).await?;
         for machine in &machines {
+            writer.require_decision(*machine, draw).await?;
             keys::probe(&words, *machine, draw).await?;
             for _ in 0..CALM_READS.max(2 * CALM_READS / machines.len()) {
                 reader::read(&words, *machine, draw).await?;

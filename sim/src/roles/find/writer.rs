@@ -18,6 +18,7 @@ use crate::history::{Failure, Submission};
 use crate::oracle::conditions::{self, Conditional};
 use crate::oracle::ledger::Fate;
 use crate::roles::commands::appends::checked_streams;
+use crate::roles::link::Link;
 use crate::violation::{Checked, Violation, require};
 use crate::workload::answer;
 use crate::workload::judge::Attempt;
@@ -26,6 +27,10 @@ use crate::workload::stage::sleep_ms;
 
 /// The reply timeouts during faults and in a healthy cluster, respectively.
 const PATIENCE_MS: (u64, u64) = (2_000, 15_000);
+
+/// How many writes in a row a healthy cluster may refuse with a temporary error, and the pause between them.
+const TEMPORARY_ERRORS_MAX: usize = 8;
+const RETRY_MS: u64 = 1_000;
 
 /// A write that is registered in the ledger.
 #[derive(Debug, Clone)]
@@ -73,6 +78,36 @@ impl<'a> Writer<'a> {
         futures_util::future::try_join_all(pipelines).await.map(drop)
     }
 
+    /// Checks that a healthy cluster decides a conditional write through `machine`. Any single write may get a
+    /// temporary error, so the other checks would accept a node that never stores one.
+    pub(super) async fn require_decision(&self, machine: usize, draw: &mut Prng) -> Checked {
+        let (seat, since_ms) = (self.words.seat, self.words.seat.healthy_since_ms());
+        let mut errors = Vec::new();
+        while errors.len() <= TEMPORARY_ERRORS_MAX {
+            let Some(mut link) = seat.connect(machine).await else { return Ok(()) };
+            let topic = self.words.topic(draw);
+            let mut event = self.event(topic, draw);
+            let selector = Prize { topic, kind: 2, number: self.next() }.claim(topic, &mut event);
+            let conditions = vec![Condition::Absent { selector, from: 0 }];
+            let request =
+                EWrite::new(None, Some(self.words.key(topic, draw)), conditions, vec![event]);
+            let write = self.register(request, topic.key, false);
+            self.writes.borrow_mut().push(write.clone());
+            match self.exchange(&mut link, since_ms, vec![self.begin(write)]).await? {
+                Some(Value::Error {
+                    code: ErrorCode::TryAgain | ErrorCode::ClusterDown | ErrorCode::Timeout,
+                    text,
+                }) if self.words.has_stayed_calm(since_ms) && !seat.may_be_unconfirmed(&text) => {
+                    errors.push(text);
+                }
+                _ => return Ok(()),
+            }
+            sleep_ms(RETRY_MS).await;
+        }
+        let detail = format!("n{} refuses every conditional write: {errors:?}", machine + 1);
+        Err(Violation::new("liveness", "undecided", detail))
+    }
+
     /// Checks the conditions of every stored write, including writes that got no reply.
     pub(super) fn replay(&self) -> Checked {
         let (world, writes) = (&self.words.seat.stage.world, self.writes.borrow());
@@ -85,31 +120,41 @@ impl<'a> Writer<'a> {
     }
 
     async fn send(&self, prize: Prize<'_>, mut draw: Prng) -> Checked {
-        let (seat, world, draw) = (self.words.seat, &self.words.seat.stage.world, &mut draw);
+        let (seat, draw) = (self.words.seat, &mut draw);
         let since_ms = self.words.seat.healthy_since_ms();
         let Some(mut link) = seat.connect_any(draw).await else {
             return Ok(());
         };
-        let is_single = seat.is_single(link.machine);
         sleep_ms(pick(draw, &[0, 0, 1, 10])).await;
         let mut pipeline = Vec::new();
         for _ in (0..draw.between(1, 4)).take_while(|_| link.is_open()) {
             let write = self.earlier(draw).unwrap_or_else(|| self.fresh(prize, draw));
-            let attempt = world.begin(write.model.op, world.disks.boots());
-            let is_first = world.ledger.borrow().op(attempt.op).attempts == 1;
-            pipeline.push(Sent {
-                floor: self.words.floor(write.partition),
-                write,
-                attempt,
-                is_first,
-            });
+            pipeline.push(self.begin(write));
         }
+        self.exchange(&mut link, since_ms, pipeline).await.map(drop)
+    }
+
+    fn begin(&self, write: Write) -> Sent {
+        let world = &self.words.seat.stage.world;
+        let attempt = world.begin(write.model.op, world.disks.boots());
+        let is_first = world.ledger.borrow().op(attempt.op).attempts == 1;
+        Sent { floor: self.words.floor(write.partition), write, attempt, is_first }
+    }
+
+    /// Sends the writes, checks their replies, and returns the last reply.
+    async fn exchange(
+        &self,
+        link: &mut Link,
+        since_ms: Option<u64>,
+        pipeline: Vec<Sent>,
+    ) -> Result<Option<Value>, Violation> {
+        let world = &self.words.seat.stage.world;
+        let is_single = self.words.seat.is_single(link.machine);
         let request = |it: &Sent| AnyCommand::EWrite(it.write.request.clone()).to_args();
         link.send(&pipeline.iter().map(request).collect::<Vec<_>>()).await;
-        let mut sequences = BTreeMap::new();
+        let (mut sequences, mut reply) = (BTreeMap::new(), None);
         for mut sent in pipeline {
-            let reply =
-                link.next(if since_ms.is_some() { PATIENCE_MS.1 } else { PATIENCE_MS.0 }).await;
+            reply = link.next(if since_ms.is_some() { PATIENCE_MS.1 } else { PATIENCE_MS.0 }).await;
             sent.attempt.boot = world.disks.boots();
             let judged =
                 match &reply {
@@ -125,7 +170,7 @@ impl<'a> Writer<'a> {
             let context = || format!("to n{}, {:?}", link.machine + 1, request(&sent));
             judged.map_err(|it| it.during(format!("{:.900}", context())))?;
         }
-        Ok(())
+        Ok(reply)
     }
 
     /// Occasionally picks an earlier write to retry. If that write is already stored, sometimes adds a tag, so that the
