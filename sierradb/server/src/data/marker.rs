@@ -68,8 +68,10 @@ pub(crate) async fn mark_if_new(
     if has_events(database) || database.features().contains(Feature::Users) {
         return Ok(());
     }
-    let (world, dir) = (io.clone(), dir.to_owned());
+    let (world, dir, database) = (io.clone(), dir.to_owned(), database.clone());
     let mark = async move {
+        // Keep the directory locked, even if startup is cancelled.
+        let _database = database;
         match node_key::exists(&world, &dir).await? {
             true => Ok(()),
             false => NEW.set(&world, &dir, true).await,

@@ -20,7 +20,7 @@ mod place;
 use std::path::Path;
 use std::sync::Arc;
 
-use sierradb::DatabaseOptions;
+use sierradb::{Database, DatabaseOptions};
 use sierradb_cluster::{
     Beginning, Belonging, Charter, JoinError, Node, NodeOptions, Welcome, with_brace_keys,
 };
@@ -152,7 +152,7 @@ async fn start_on(
     let opened = Node::open(io.clone(), own, options).await?;
     mark_if_new(io, &config.dir, opened.database()).await?;
     let is_new = is_new(io, &config.dir).await?;
-    let (secret, peer_id) = identity(io, &config.dir).await?;
+    let (secret, peer_id) = identity(io, &config.dir, opened.database().clone()).await?;
     let links = port.links_of_node(cluster, own, opened.cluster(), secret)?;
     let node = opened.join(io.net().wrap_link(Arc::new(links))).await?;
     key_rule::settle_node(config, &node, has_own_rule).await?;
@@ -191,7 +191,11 @@ fn with_sizes(options: &DatabaseOptions, charter: &Charter) -> DatabaseOptions {
 }
 
 /// Returns the secret key of the data directory and the peer id derived from it.
-async fn identity(io: &Io, dir: &Path) -> Result<([u8; 32], String), StartError> {
+async fn identity(
+    io: &Io,
+    dir: &Path,
+    database: Database,
+) -> Result<([u8; 32], String), StartError> {
     let (sender, receiver) = oneshot::channel();
     let (world, dir) = (io.clone(), dir.to_owned());
     let body = async move {
@@ -199,6 +203,8 @@ async fn identity(io: &Io, dir: &Path) -> Result<([u8; 32], String), StartError>
             Ok((node_key::secret(&world, &dir).await?, node_key::peer_id(&world, &dir).await?))
         };
         let read: Result<_, IdentityError> = read.await;
+        // Keep the directory locked until now, even if startup was cancelled.
+        drop(database);
         let failed = |error: IdentityError| StartError::Identity {
             dir: dir.clone(),
             cause: error.to_string(),
