@@ -94,7 +94,7 @@ sierradb_io::knobs! {
     PAGE_TURN_BYTES: usize = 64 << 10, least 256;
 
     /// Events that `ESTREAMS` reads between checks of its limits.
-    LIST_BATCH_EVENTS: usize = 4_096, least 8;
+    LIST_BATCH_EVENTS: usize = 4_096, least 32;
 
     /// The number of partitions from which `EALL ORDERED` fetches events concurrently.
     ORDERED_READS_AT_ONCE: usize = 8, least 2;
