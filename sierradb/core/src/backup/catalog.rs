@@ -133,6 +133,11 @@ impl Catalog {
         self.unapplied_mut().entry(bucket_id).or_insert(tombstone);
     }
 
+    /// Records that all tombstones of a log must be applied again.
+    pub(super) fn set_all_unapplied(&mut self, bucket_id: u16) {
+        self.unapplied_mut().insert(bucket_id, WHOLE_LOG);
+    }
+
     /// Records that all tombstones of a log are applied.
     pub(super) fn set_applied(&mut self, bucket_id: u16) {
         self.unapplied_mut().remove(&bucket_id);

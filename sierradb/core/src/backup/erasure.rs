@@ -12,7 +12,7 @@
 use sierradb_io::{File, mutant};
 
 use super::catalog::Unapplied;
-use super::copy::Needs;
+use super::copy::{Copied, Needs};
 use super::error::BackupError;
 use super::files::{Goal, LogFiles};
 use super::origin::{LogPlace, Origin};
@@ -68,15 +68,21 @@ impl Tombstones {
 }
 
 impl<O: Origin> Run<'_, O> {
-    /// Applies all unapplied tombstones. This is durable on return.
-    pub(super) async fn erase(&mut self) -> Result<(), BackupError> {
-        for end in self.catalog.logs.clone() {
+    /// Applies all unapplied tombstones. `old_snapshot` has the ends of the logs at the previous snapshot.
+    pub(super) async fn erase(&mut self, old_snapshot: &[Copied]) -> Result<(), BackupError> {
+        for (end, old) in self.catalog.logs.clone().into_iter().zip(old_snapshot) {
             let (log, bucket_id) = (LogFiles::new(self.io, self.dir, end), end.place().bucket_id);
             let Some(first) = self.catalog.unapplied(bucket_id) else { continue };
             let found = self.collect(&log, first).await?;
             self.require(found.needs).await?;
             self.redact(&log, &found.targets).await?;
             self.catalog.set_applied(bucket_id);
+            // Without directory syncs, a power loss can keep the catalog but undo the replacement of a segment. So the
+            // next run applies the newest tombstones again.
+            if self.disk.has_skipped_sync() && !found.targets.is_empty() {
+                let LogPlace { segment, index, .. } = old.place();
+                self.catalog.add_unapplied(bucket_id, Unapplied { segment, index });
+            }
             self.save().await?;
             self.catalog.store_spare(self.io, self.dir).await?;
         }

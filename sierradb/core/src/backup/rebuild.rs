@@ -38,6 +38,9 @@ pub(super) struct Rebuilt {
     pub(super) waste: Waste,
     /// The number of events fetched from the source database whose content it had already removed by compaction.
     pub(super) compacted_events: u64,
+    /// Whether a frame of a possibly outdated file was kept although the source has compacted events in it. The source's
+    /// frame does not show whether those events were also erased.
+    pub(super) may_hold_erased: bool,
 }
 
 impl Rebuilt {
@@ -55,7 +58,8 @@ impl Rebuilt {
         file: &mut FileWriter<'_>,
     ) -> Result<Self, BackupError> {
         let (needs, waste) = Default::default();
-        let mut rebuilt = Self { end: start, needs, waste, compacted_events: 0 };
+        let mut rebuilt =
+            Self { end: start, needs, waste, compacted_events: 0, may_hold_erased: false };
         let is_wanted = |index| goal.is_none_or(|goal| index < goal.next_index);
         let (mut reader, mut old) = (files.reader(), None);
         if let Some(view) = files.open(start.header().number).await? {
@@ -86,11 +90,13 @@ impl Rebuilt {
             for mut frame in frame::all(&frames.bytes).take_while(|it| is_wanted(it.header.index)) {
                 if is_fetched {
                     let offset = place.offset + frame.offset;
+                    let compacted = compacted_sequences(&frame).count() as u64;
                     match old_copy(old.as_mut(), &frame, offset).await? {
-                        Some(copy) => frame = copy,
-                        None => {
-                            rebuilt.compacted_events += compacted_sequences(&frame).count() as u64;
+                        Some(copy) => {
+                            rebuilt.may_hold_erased |= guide == Guide::Origin && compacted > 0;
+                            frame = copy;
                         }
+                        None => rebuilt.compacted_events += compacted,
                     }
                 }
                 rebuilt.needs.add(&frame, start.header().partition_count);

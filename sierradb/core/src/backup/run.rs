@@ -36,6 +36,7 @@ pub struct BackedUp {
 /// The state of one backup run, during which the backup directory is locked.
 pub(super) struct Run<'a, O> {
     pub(super) io: &'a Io,
+    pub(super) disk: &'a TargetDisk,
     pub(super) dir: &'a Path,
     pub(super) origin: Paced<'a, O>,
     pub(super) catalog: Catalog,
@@ -72,7 +73,7 @@ pub async fn back_up_with(
     on_report: OnReport<'_>,
 ) -> Result<BackedUp, BackupError> {
     let (disk, io) = TargetDisk::wrap(io);
-    let io = &io;
+    let (disk, io) = (&*disk, &io);
     if Catalog::load(io, dir).await?.is_none() {
         target::require_empty(io, dir, &[&format!("{CATALOG_NAME}.tmp")]).await?;
     }
@@ -93,7 +94,8 @@ pub async fn back_up_with(
     };
     let origin = Paced::new(io, origin, pace);
     let saved_at = io.clock().now();
-    let mut run = Run { io, dir, origin, catalog, on_report, saved_at, has_new_suspects: false };
+    let mut run =
+        Run { io, disk, dir, origin, catalog, on_report, saved_at, has_new_suspects: false };
     let added = run.add(&moment).await?;
     disk.report(run.on_report);
     Ok(BackedUp { moment, added })
@@ -110,7 +112,7 @@ impl<O: Origin> Run<'_, O> {
         // data that is truncated below.
         self.save().await?;
         self.repair_suspects().await?;
-        let old_ends = self.catalog.ends();
+        let (old_ends, old_snapshot) = (self.catalog.ends(), self.catalog.logs.clone());
         let previous_ms = self.catalog.moments().next_back().map(|previous| previous.time_ms);
         let added = self.copy(moment).await?;
         self.catalog.add(moment);
@@ -119,7 +121,7 @@ impl<O: Origin> Run<'_, O> {
         if self.has_new_suspects {
             self.repair_suspects().await?;
         }
-        self.erase().await?;
+        self.erase(&old_snapshot).await?;
         let elapsed_ms = previous_ms.map_or(0, |it| moment.time_ms.saturating_sub(it));
         self.reread(&old_ends, elapsed_ms).await?;
         Ok(added)

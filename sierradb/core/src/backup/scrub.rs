@@ -212,18 +212,23 @@ impl<O: Origin> Run<'_, O> {
                 written => break written.map(|rebuilt| (rebuilt, file)),
             }
         };
-        let (Rebuilt { end, needs, waste, compacted_events }, mut file) = match written {
-            Ok(written) => written,
-            Err(error) => {
-                io.remove_if_present(&temporary).await?;
-                let BackupError::NoFrame { cause, .. } = error else { return Err(error) };
-                let cause = format!(
-                    "{fault}. The server cannot supply this data either ({cause}): keep this backup, and back up into a new directory"
-                );
-                return Err(BackupError::Damaged { dir: self.dir.to_owned(), cause });
-            }
-        };
+        let (Rebuilt { end, needs, waste, compacted_events, may_hold_erased }, mut file) =
+            match written {
+                Ok(written) => written,
+                Err(error) => {
+                    io.remove_if_present(&temporary).await?;
+                    let BackupError::NoFrame { cause, .. } = error else { return Err(error) };
+                    let cause = format!(
+                        "{fault}. The server cannot supply this data either ({cause}): keep this backup, and back up into a new directory"
+                    );
+                    return Err(BackupError::Damaged { dir: self.dir.to_owned(), cause });
+                }
+            };
         self.require(needs).await?;
+        if may_hold_erased {
+            self.catalog.set_all_unapplied(files.end.place().bucket_id);
+            self.save().await?;
+        }
         if !mutant!(io, mirror_repair_not_synced) {
             file.sync().await?;
         }

@@ -31,9 +31,14 @@ impl TargetDisk {
         (Arc::clone(&disk), io.clone().with_disk(disk))
     }
 
+    /// Returns whether a power loss could still undo a rename.
+    pub(super) fn has_skipped_sync(&self) -> bool {
+        self.has_skipped_sync.load(Ordering::Relaxed)
+    }
+
     /// Emits `Report::DirectoriesNotSynced` if any directory sync was skipped.
     pub(super) fn report(&self, on_report: OnReport<'_>) {
-        if self.has_skipped_sync.load(Ordering::Relaxed) {
+        if self.has_skipped_sync() {
             on_report(Report::DirectoriesNotSynced);
         }
     }

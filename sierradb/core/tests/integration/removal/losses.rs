@@ -211,17 +211,30 @@ fn backup_repair_from_a_compacted_source_loses_only_the_corrupt_frames_content()
 
 #[test]
 fn backup_reapplies_an_erasure_if_its_segment_file_was_replaced_by_an_older_copy() {
-    simulated(12, async |mut world| {
-        append_singles(&mut world, 3, 1000, 1).await;
-        back_up(&world).await;
-        let outdated = world.host.current_image(FIRST).unwrap();
-        world.remove(Removal::Erase, |it| it.partition_sequence == 1).await;
-        back_up(&world).await;
-        let redacted = world.host.current_image(FIRST).unwrap();
-        world.host.put_file(FIRST, &outdated);
-        back_up(&world).await;
-        assert!(world.host.current_image(FIRST).unwrap() == redacted);
-    });
+    for is_compacted in [false, true] {
+        simulated(12, async |mut world| {
+            append_singles(&mut world, 3, 1000, 1000).await;
+            back_up(&world).await;
+            let outdated = world.host.current_image(FIRST).unwrap();
+            world.remove(Removal::Erase, |it| it.partition_sequence == 1).await;
+            back_up(&world).await;
+            let redacted = world.host.current_image(FIRST).unwrap();
+            if is_compacted {
+                append_singles(&mut world, 150, 1000, 2).await;
+                back_up(&world).await;
+                trim_all_but_stream_0(&mut world).await;
+                assert!(world.db.removal_stats().compacted_segments > 0);
+            }
+            world.host.put_file(FIRST, &outdated);
+            let redactions = world.host.mark_hits("backup.segment_redacted");
+            back_up(&world).await;
+            if is_compacted {
+                assert_eq!(world.host.mark_hits("backup.segment_redacted"), redactions + 1);
+            } else {
+                assert!(world.host.current_image(FIRST).unwrap() == redacted);
+            }
+        });
+    }
 }
 
 #[test]

@@ -9,7 +9,8 @@ use sierradb::backup::{
 };
 use sierradb::removal::Removal;
 use sierradb::{Database, Feature};
-use sierradb_io::sim::{CrashKind, CrashPoint, SimConfig, search_size};
+use sierradb_io::DiskOp;
+use sierradb_io::sim::{CrashKind, CrashPoint, Fault, OpFault, SimConfig, Target, search_size};
 
 use super::world::{DIR, World, stream};
 use super::{simulated, trim_most};
@@ -148,6 +149,35 @@ fn backup_applies_a_multi_batch_erasure_to_plain_and_compacted_segments() {
             restore(&mut world, before, false).await;
         });
     }
+}
+
+#[test]
+fn backup_without_directory_syncs_repeats_an_erasure_in_the_next_run_only() {
+    const EINVAL: i32 = 22;
+    simulated(1, async |mut world| {
+        world.fill(60).await;
+        trim_most(&mut world).await;
+        world.idle().await;
+        back_up(&world).await;
+        assert!(is_compacted(&world));
+        let outdated = world.host.current_image(FIRST).unwrap();
+        world.remove(Removal::Erase, |_| true).await;
+        world.idle().await;
+        for _ in 0..100 {
+            let (target, fault) = (Target::Suffix("mirror".to_owned()), OpFault::Errno(EINVAL));
+            world.host.inject(Fault::On { op: DiskOp::SyncDir, target, after: 0, fault });
+        }
+        back_up(&world).await;
+        let redacted = world.host.current_image(FIRST).unwrap();
+        assert!(redacted != outdated);
+        // A power loss undoes the rename that replaced the compacted segment.
+        world.host.put_file(FIRST, &outdated);
+        back_up(&world).await;
+        assert!(world.host.current_image(FIRST).unwrap() == redacted);
+        let reports = run_backup(&world, world.db.clone(), Pace::default()).await;
+        assert!(reports.contains(&Report::DirectoriesNotSynced));
+        assert!(!catalog(&world).contains("unapplied"));
+    });
 }
 
 #[test]
