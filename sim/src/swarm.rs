@@ -90,6 +90,11 @@ impl RunSpec {
             spec.machine.limits = Limits::lowered(seed);
             // Small batches need many round trips, which would exceed the time bounds on the slowest network.
             spec.settings.latency_max_ms = spec.settings.latency_max_ms.min(50);
+            // Without a cache, they also read each frame many times, which takes too long on a slow disk.
+            if spec.machine.latency_us.is_some() {
+                spec.settings.cache_capacity_bytes =
+                    spec.settings.cache_capacity_bytes.max(1 << 16);
+            }
         }
         if !is_crowded || choices.roles.is_some() || draw.chance(1, 4) {
             roles::draw(&mut spec, choices.roles.as_deref());
