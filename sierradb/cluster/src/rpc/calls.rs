@@ -195,3 +195,63 @@ impl Calls {
         self.lock().waiting.retain(|_, (asked, _)| *asked != peer);
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use bytes::Bytes;
+    use sierradb::DatabaseOptions;
+    use sierradb_io::LinkEvent;
+
+    use super::*;
+    use crate::message::read::ReadReply;
+
+    /// A link that records the order clock of each message.
+    struct SentClocks(Mutex<Vec<u64>>);
+
+    impl ClusterLink for SentClocks {
+        fn local(&self) -> NodeId {
+            NodeId(1)
+        }
+
+        fn set_peers(&self, _: &[(NodeId, String)]) {}
+
+        fn try_send(&self, _: NodeId, _: Class, body: Bytes) -> Result<(), SendError> {
+            self.0.lock().unwrap().push(Envelope::decode_with_clock(&body).unwrap().1);
+            Ok(())
+        }
+
+        fn ready(&self, _: NodeId, _: Class) -> Fut<'_, ()> {
+            Box::pin(async {})
+        }
+
+        fn recv(&self) -> Fut<'_, LinkEvent> {
+            Box::pin(std::future::pending())
+        }
+    }
+
+    #[test]
+    fn appends_and_replies_about_events_carry_the_order_clock() {
+        sierradb_io::sim::run(1, |host| async move {
+            let (io, link) = (host.boot(), Arc::new(SentClocks(Mutex::default())));
+            let options = DatabaseOptions {
+                segment_size_bytes: 64 << 10,
+                min_free_bytes: 0,
+                ..DatabaseOptions::default()
+            };
+            let db = Database::open_with(io.clone(), Path::new("/data"), options).await.unwrap();
+            let clock_ns = db.order_clock_ns() + 7;
+            db.raise_order_clock(clock_ns);
+            let calls = Calls::new(&io, link.clone(), db.clone());
+            let id = CallId { peer: NodeId(2), number: 1 };
+            calls.answer(id, Content::Appended(Vec::new()));
+            calls.answer(id, Content::Found(ReadReply::Position(Some(3))));
+            calls.answer(id, Content::Coordinated(Some(Bytes::new())));
+            let append = Content::Append { term: 1, after: 0, transactions: Bytes::new() };
+            drop(calls.ask(id.peer, append).unwrap());
+            assert_eq!(*link.0.lock().unwrap(), [clock_ns; 4]);
+            db.close().await;
+        });
+    }
+}

@@ -8,8 +8,10 @@ use sierradb_io::{DiskOp, Io};
 use uuid::Uuid;
 
 use super::catalog::Catalog;
+use super::copy::{Copied, LogWriter};
 use super::*;
 use crate::base::limits::BACKUP_MOMENTS;
+use crate::segment::testing::TestSegment;
 use crate::{
     Database, DatabaseOptions, ExpectedVersion, NewEvent, OpenError, PartitionId, StreamId,
     Transaction,
@@ -91,6 +93,25 @@ fn every_snapshot_of_a_backup_can_be_restored() {
         assert_eq!(Fork::load(&io, Path::new("/old")).await, Some(fork));
         let early = restored(&io, "/older", Some(moments[0].time_ms - 1)).await;
         assert!(matches!(early, Err(BackupError::TooEarly { .. })), "{early:?}");
+    });
+}
+
+#[test]
+fn a_resumed_copy_keeps_the_frames_before_the_first_event() {
+    run(7, |host| async move {
+        let (io, mut source) = (host.boot(), TestSegment::first(64 << 10));
+        let mut copied = Copied { segment: source.segment, last_frame_offset: 0, events: 0 };
+        for _ in 0..2 {
+            let start = source.bytes.len();
+            source.push(b"no events", 0);
+            let frames = Frames { segment: 1, bytes: source.bytes[start..].to_vec().into() };
+            let mut writer = LogWriter::open(&io, Path::new("/mirror"), copied).await.unwrap();
+            writer.append(frames, 1, &mut Progress::default()).await.unwrap();
+            writer.sync().await.unwrap();
+            copied = writer.log;
+        }
+        let image = host.current_image("/mirror/buckets/00000/0000000001.seg").unwrap();
+        assert_eq!(image, source.bytes);
     });
 }
 

@@ -1,6 +1,7 @@
 use proptest::prelude::*;
 
 use super::*;
+use crate::cache::testing::MemFile;
 use crate::segment::testing::{TestSegment, file, now};
 
 fn look_at(image: Vec<u8>, expected: LogEnd) -> TailScan {
@@ -193,4 +194,14 @@ fn holds_bytes_is_true_only_for_a_file_with_a_nonzero_byte() {
     assert!(!now(holds_bytes(file(image.clone()), Unreadable::IsDamage)).unwrap());
     image[300_000] = 1;
     assert!(now(holds_bytes(file(image), Unreadable::IsDamage)).unwrap());
+}
+
+#[test]
+fn a_file_of_zeros_counts_as_used_only_if_its_first_two_pages_are_both_unreadable() {
+    for (pages, expected) in [(0..1, false), (1..3, false), (0..2, true)] {
+        let zeros = MemFile::new(vec![0; 16 << 12]);
+        zeros.spoil(pages.clone());
+        let is_used = now(holds_bytes(Arc::new(zeros), Unreadable::IsDamage)).unwrap();
+        assert_eq!(is_used, expected, "pages {pages:?}");
+    }
 }

@@ -323,6 +323,7 @@ pub fn nearest(name: &str) -> Option<&'static str> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::base::config::value::{Value, parse_json, parse_text};
 
     #[test]
     fn config_keys_are_sorted_so_that_binary_search_finds_every_key() {
@@ -331,6 +332,21 @@ mod tests {
         }
         assert!(find("nothing.such").is_none());
         assert!(COMPATIBILITY_KEYS.is_sorted());
+    }
+
+    #[test]
+    fn every_numeric_key_accepts_its_limits_and_refuses_one_beyond() {
+        for key in KEYS {
+            let Kind::Number { min, max } = key.kind else { continue };
+            let (low, high) = (i128::from(min), i128::from(max));
+            let cases = [(low - 1, None), (low, Some(min)), (high, Some(max)), (high + 1, None)];
+            for (given, expected) in cases {
+                let (text, expected) = (given.to_string(), expected.map(Value::Number));
+                let json: serde_json::Value = text.parse().unwrap();
+                assert_eq!(parse_text(key, &text).ok(), expected, "{} = {text}", key.name);
+                assert_eq!(parse_json(key, &json).ok(), expected, "{} = {text}", key.name);
+            }
+        }
     }
 
     #[test]

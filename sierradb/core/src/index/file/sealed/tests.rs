@@ -281,6 +281,21 @@ fn lookup_finds_all_entries_of_a_repeated_event_id_across_several_pages() {
 }
 
 #[test]
+fn streams_whose_hashes_share_a_prefix_are_found_whichever_was_written_first() {
+    let ids = ["stream-7303", "stream-55360"].map(str::as_bytes);
+    assert_eq!(prefix(stream_hash(SEED, 0, ids[0])), prefix(stream_hash(SEED, 0, ids[1])));
+    for renamed in [b"stream-0", b"stream-1"] {
+        let mut sample = Sample::new(4, Shape { partitions: 1, streams: 2, ..SMALL });
+        for event in sample.frames.iter_mut().flat_map(|(_, events)| events) {
+            event.stream = ids[usize::from(event.stream == renamed)].to_vec();
+        }
+        let index = open(sample.build(), None).1.unwrap();
+        everything_agrees(&index, &sample, 4).unwrap();
+        assert_eq!(now(index.check()), Ok(()));
+    }
+}
+
+#[test]
 fn index_that_does_not_match_its_segment_or_hash_seed_is_rejected() {
     let sample = Sample::new(1, SMALL);
     let bytes = sample.build();

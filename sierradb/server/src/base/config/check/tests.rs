@@ -83,6 +83,20 @@ fn invalid_settings_give_exact_error_messages() {
 }
 
 #[test]
+fn size_checks_accept_their_limits_and_refuse_one_beyond() {
+    for (name, limit, beyond) in [
+        ("segment.size_bytes", 131_072_u64, 131_071_u64),
+        ("segment.size_bytes", 10_737_418_240, 10_737_418_241),
+        ("network.max_request_bytes", 33_554_432, 33_554_431),
+        ("debug.op_log_bytes", 0, 1),
+        ("debug.op_log_bytes", 1_048_576, 1_048_575),
+    ] {
+        assert_eq!(checked(&format!("{name} = {limit}")).err(), None);
+        assert!(checked(&format!("{name} = {beyond}")).is_err(), "{name} = {beyond}");
+    }
+}
+
+#[test]
 fn the_transaction_limit_is_lowered_to_fit_small_segments() {
     let config = checked("segment.size_bytes = 131072").unwrap();
     assert_eq!(config.database.max_transaction_bytes, Some(32_768));
