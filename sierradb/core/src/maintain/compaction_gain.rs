@@ -153,3 +153,15 @@ fn select(events: &[(u16, RoaringTreemap)], mut rank: u64) -> Option<(u16, u64)>
         found.map(|sequence| (*partition, sequence))
     })
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn compressed_data_counts_with_its_compressed_size() {
+        let mut blocks = Blocks::default();
+        blocks.add(&[7; 1_000], true).unwrap();
+        assert!((1..100).contains(&blocks.finish().unwrap()));
+    }
+}

@@ -426,6 +426,31 @@ fn repair_restores_corrupt_entries_and_rejects_wrong_copies() {
 }
 
 #[test]
+fn repair_drops_corrupt_cached_blocks_even_if_the_file_is_intact() {
+    simulated(async |host| {
+        let io = host.boot();
+        let (database, log) = open(&io, 1).await;
+        log.lead(2);
+        let entries = planned(&io, &database, &log, &(1..=20).collect::<Vec<u32>>());
+        let offset = 4096 + entries[0].stored_len() + 200;
+        store(&log, Order { ticket: 1, entries, ..Order::default() }).await;
+        log.commit(21);
+        database.close().await;
+        drop((database, log));
+        let path = format!("{DIR}/buckets/00000/0000000001.seg");
+        assert!(host.flip_bit(&path, offset, 3));
+
+        let (database, log) = open(&host.boot(), 1).await;
+        log.commit(21);
+        assert!(database.read_partition(PartitionId::new(0), ReadRange::from(1, 1)).await.is_err());
+        let mut mender = log.damaged().await;
+        assert!(host.flip_bit(&path, offset, 3));
+        assert_eq!(mender.next().await.unwrap(), None);
+        assert_eq!(visible(&database).await.len(), 20);
+    });
+}
+
+#[test]
 fn fetch_uses_another_replica_to_skip_corrupt_entries_before_its_range() {
     simulated(async |host| {
         let io = host.boot();

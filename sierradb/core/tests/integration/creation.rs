@@ -1,11 +1,11 @@
-//! Tests a kill during the creation of a database, followed by a power failure in the next process.
+//! Tests for a database creation that is refused or interrupted.
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 use std::path::Path;
 
-use sierradb::{Database, DatabaseOptions, ReadRange};
+use sierradb::{Database, DatabaseOptions, OpenError, ReadRange};
 use sierradb_io::Io;
-use sierradb_io::sim::{CrashKind, CrashPoint, SimConfig, SimHost, Survival, run_with};
+use sierradb_io::sim::{CrashKind, CrashPoint, SimConfig, SimHost, Survival, run, run_with};
 use uuid::Uuid;
 
 use crate::support::one_event;
@@ -53,4 +53,15 @@ fn append_survives_power_loss_after_database_creation_was_interrupted() {
             db.close().await;
         });
     }
+}
+
+#[test]
+fn invalid_options_are_rejected_before_any_file_is_created() {
+    run(1, |host| async move {
+        let options =
+            DatabaseOptions { partition_count: 3, bucket_count: 2, ..DatabaseOptions::default() };
+        let refused = Database::open_with(host.boot(), Path::new(DIR), options).await;
+        assert!(matches!(refused, Err(OpenError::Options { .. })));
+        assert!(host.files().is_empty());
+    });
 }

@@ -144,6 +144,17 @@ fn startup_fails_if_all_files_of_a_bucket_are_missing() {
 }
 
 #[test]
+fn startup_fails_if_the_files_of_a_buckets_only_replica_are_missing() {
+    run(2, |host| async move {
+        filled(&host).await;
+        leave_out(&host, |_| true);
+        let members = Members { own: 1, voters: [(1, vec![1])].into() };
+        let opened = Database::open_replicas(host.boot(), Path::new(DIR), options(), members).await;
+        assert!(matches!(opened, Err(OpenError::Incomplete { bucket_id: 1, .. })));
+    });
+}
+
+#[test]
 fn startup_detects_an_emptied_bucket_even_without_saved_log_end_positions() {
     run(3, |host| async move {
         filled(&host).await;

@@ -45,6 +45,18 @@ fn long_write_outage_does_not_use_up_the_trim_grace_period() {
 }
 
 #[test]
+fn elapsed_time_is_no_longer_recorded_once_all_trims_are_undone() {
+    simulated(1, async |mut world| {
+        world.fill(3).await;
+        world.remove(Removal::Trim, |_| true).await;
+        world.db.append_events(world.db.grace_note(0, GRACE).await.unwrap()).await.unwrap();
+        world.remove(Removal::Restore, |_| true).await;
+        world.idle().await;
+        assert!(world.db.due_grace_note(0, GRACE).await.unwrap().is_none());
+    });
+}
+
+#[test]
 fn compaction_waits_three_minutes_for_a_recent_trim_and_keeps_its_events_restorable() {
     simulated(1, async |mut world| {
         world.fill(60).await;

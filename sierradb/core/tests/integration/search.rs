@@ -377,6 +377,22 @@ fn search_for_a_rare_name_tag_or_key_does_not_scan_the_log() {
 }
 
 #[test]
+fn search_finds_many_scattered_matches() {
+    run(1, |host| async move {
+        let (store, key) = (Store::open(&host, 1).await, key("plain").uuid());
+        let firsts: Vec<u64> = (0..70).map(|nth| 8 * nth).collect();
+        for first in &firsts {
+            let events: Vec<_> = (1..=8).map(|nth| event(first + nth, "plain", 10)).collect();
+            let transaction = Transaction::new(key, key, events).unwrap();
+            store.db.append_events(tagged(transaction, 0, "first")).await.unwrap();
+        }
+        store.settle().await;
+        let search = Search::new(Selector::new().tag("first"));
+        assert_eq!(store.found(&search, ReadRange::from(0, 100)).await.unwrap(), firsts);
+    });
+}
+
+#[test]
 fn corrupt_secondary_index_is_detected_and_rebuilt_without_affecting_searches() {
     run(5, |host| async move {
         let mut store = Store::open(&host, 1).await;

@@ -176,6 +176,19 @@ fn a_retry_of_a_just_committed_entry_waits_until_the_entry_is_indexed() {
 }
 
 #[test]
+fn a_leader_that_steps_down_rejects_waiting_appends() {
+    let mut admission = admission();
+    let _first = submit(&mut admission, 11, ExpectedVersion::Any);
+    assert_eq!(take(&mut admission), 1);
+    assert!(admission.begin_write(2));
+    admission.take_committed(2, &mut Vec::new());
+    let retry = submit(&mut admission, 11, ExpectedVersion::Any);
+    assert_eq!(admission.waiting_count(), 1);
+    at(|answers| admission.follow(answers));
+    assert_eq!(retry.now_or_never(), Some(Err(AppendError::NotLeader { bucket_id: 0 })));
+}
+
+#[test]
 fn entries_synced_before_a_disk_failure_are_still_acknowledged() {
     let mut admission = admission();
     let first = submit(&mut admission, 11, ExpectedVersion::Any);

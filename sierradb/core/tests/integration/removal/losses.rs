@@ -179,11 +179,12 @@ fn trim_can_be_undone_after_restoring_a_snapshot_from_its_grace_period() {
         world.fill(60).await;
         world.remove(Removal::Trim, |_| true).await;
         let (undoable, _) = back_up(&world).await;
-        world.pass_grace().await;
+        // The first log record after the snapshot makes the trim permanent.
+        let note = world.db.grace_note(0, Duration::ZERO).await.unwrap();
+        world.db.append_events(note).await.unwrap();
         back_up(&world).await;
         lose_database(&world).await;
         restore(&mut world, Some(undoable), false).await;
-        world.events.iter_mut().for_each(|it| it.is_final = false);
         world.remove(Removal::Restore, |_| true).await;
         world.check_reads().await;
     });

@@ -94,6 +94,18 @@ fn startup_retries_transient_read_errors() {
 }
 
 #[test]
+fn startup_pauses_before_it_retries_a_failed_read() {
+    run(11, |host| async move {
+        close(&host, open(&host).await.1).await;
+        let target = Target::Suffix("state".into());
+        host.inject(Fault::On { op: DiskOp::Read, target, after: 0, fault: OpFault::Eio });
+        let begun = host.world_time();
+        let _opened = open(&host).await;
+        assert!(host.world_time() - begun >= sierradb::limits::START_READ_PAUSE);
+    });
+}
+
+#[test]
 fn unreadable_first_page_of_an_unused_segment_is_not_corruption() {
     run(12, |host| async move {
         let (_, db) = open(&host).await;

@@ -7,12 +7,13 @@ use futures_util::FutureExt;
 use proptest::prelude::*;
 use sierradb_io::{File, Io, Prng};
 
+use super::footer::RunFooter;
 use super::*;
 use crate::base::feed::Feed;
 use crate::base::hash::{event_id_hash, stream_hash};
 use crate::cache::testing::{MemDisk, MemFile};
 use crate::index::file::entries::StreamEntry;
-use crate::index::file::footer::Format;
+use crate::index::file::footer::{FooterFault, Format};
 use crate::index::file::page::{Keys, PAGE_LEN, PagePlace};
 use crate::index::file::pages::IndexError;
 use crate::index::lookup::file_search::Search;
@@ -185,6 +186,23 @@ fn the_entries_of_one_stream_can_span_several_pages() {
     }
     assert_eq!(sealed.sources().len(), 1);
     assert!(answers(&samples, &sealed, 100) == expected);
+}
+
+#[test]
+fn footer_with_too_many_offset_bits_or_a_section_outside_the_file_is_rejected() {
+    let bytes = merged(&segments(1, 4, SMALL).1, ALL);
+    let last = bytes.len() / PAGE_LEN - 1;
+    let place = PagePlace { segment_number: ALL.page_owner(), page: last.try_into().unwrap() };
+    // After the 8-byte page header: the offset bits, and the high byte of the first section's page count.
+    for at in [8 + 12, 8 + 31] {
+        let mut page = bytes[last * PAGE_LEN..].to_vec();
+        page[at] = 33;
+        place.seal(&mut page);
+        assert_eq!(
+            RunFooter::decode(&page, place),
+            Err(FooterFault::Content { what: "invalid sizes" })
+        );
+    }
 }
 
 #[test]
