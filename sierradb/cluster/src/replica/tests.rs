@@ -134,6 +134,18 @@ fn a_batch_of_entries_is_split_into_messages_of_bounded_size() {
     }
 }
 
+#[test]
+fn a_leader_sends_a_new_commit_index_once_and_only_to_followers_that_have_the_entry() {
+    let mut replica = replica();
+    let mut ticks = 0..=ELECTION_FIRST_TICK + ELECTION_SPREAD_TICKS;
+    ticks.find_map(|_| settle(&mut replica, Input::Tick).1).expect("it is elected");
+    let mut effects = Vec::new();
+    replica.tell_commit(&mut effects);
+    replica.tell_commit(&mut effects);
+    // Index 2 is the new term's no-op, which replica 3 has not acknowledged.
+    assert!(matches!(effects.as_slice(), [Effect::Send(it)] if (it.to, it.commit) == (2, 2)));
+}
+
 fn with_learner() -> Membership {
     Membership { number: 1, learners: vec![1 << 32 | 4], ..Membership::first(vec![1, 2, 3]) }
 }

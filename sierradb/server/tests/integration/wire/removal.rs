@@ -4,7 +4,8 @@ use sierradb_protocol::Value;
 use sierradb_protocol::reply::{Erased, GroupBatch, ListedRule, RetentionEstimate};
 
 use crate::process::until;
-use crate::resp::{Client, Fields, integer, text};
+use crate::resp::{Client, Fields, integer, ok, text};
+use crate::simulated::simulate;
 use crate::wire::harness::{TestServer, connected_with};
 
 const ID: &str = "550e8400-e29b-41d4-a716-446655440000";
@@ -95,6 +96,19 @@ fn invalid_removal_command_removes_no_events_and_sets_no_feature_flag() {
         scan.list("events")[0].string("payload")
     });
     assert_eq!(payloads, ["kept", ""]);
+}
+
+#[test]
+fn at_the_limit_of_retention_rules_a_rule_can_be_changed_but_not_added() {
+    // A database with this many partitions allows 64 rules.
+    simulate("[bucket]\ncount = 1\n[partition]\ncount = 4096\n", async |_, mut client| {
+        for nth in 0..64 {
+            assert_eq!(client.call(&format!("ERETAIN SET s{nth}- COUNT 1")).await, ok());
+        }
+        let refused = format!("{:?}", client.call("ERETAIN SET t- COUNT 1").await);
+        assert!(refused.contains("limit of 64 retention rules"), "{refused}");
+        assert_eq!(client.call("ERETAIN SET s0- COUNT 2").await, ok());
+    });
 }
 
 #[test]

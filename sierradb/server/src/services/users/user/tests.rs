@@ -40,6 +40,16 @@ fn redis_acl_line_defines_an_equivalent_user() {
 }
 
 #[test]
+#[cfg(feature = "argon2")]
+fn a_sha256_hash_replaces_only_the_argon2id_hash_of_the_same_password() {
+    let user = user(&format!("on >foobar >other {FOOBAR}"));
+    let line = user.line();
+    assert!(line.contains(FOOBAR), "{line}");
+    assert_eq!(line.matches("$argon2id$").count(), 1, "{line}");
+    assert!(user.admits(&Guess::of(b"other")));
+}
+
+#[test]
 fn invalid_acl_rules_return_specific_errors() {
     let wrong = [
         ("hunter2", RuleError::Unknown),
