@@ -223,7 +223,7 @@ impl Kept {
             let end = segments.live.last().map(|segment| (segment.file.number, segment.used_len));
             (rolled, is_worth_it, end.unwrap_or_default())
         };
-        let is_alone = rolled > 0 && rolled < MAX_ROLLED_SEGMENTS;
+        let is_alone = rolled < MAX_ROLLED_SEGMENTS;
         let may_wait = is_alone && is_worth_it && self.growth.may_be_burst(now, end);
         if !may_wait {
             self.growth = Growth::default();
