@@ -166,6 +166,11 @@ impl Sources {
         self.turn
     }
 
+    /// Gives the next turn to the source that had the last one.
+    pub fn repeat_turn(&mut self) {
+        self.turn = self.turn.checked_sub(1).unwrap_or(self.all.len().saturating_sub(1));
+    }
+
     /// Iterates over the sources in their original order.
     pub fn iter(&self) -> impl Iterator<Item = &Source> {
         self.all.iter()

@@ -159,7 +159,7 @@ impl Pull<'_> {
             // Only the first event of a reply may exceed the byte limit. Leave this batch for the next page.
             if page.items() > 0 && batch.events.first().is_some_and(|it| it.data_len() > bytes_left)
             {
-                return repeat_turn(sources);
+                return sources.repeat_turn();
             }
             source.advance(
                 batch.next,
@@ -259,11 +259,4 @@ async fn look_for_cuts(reader: &Reader, sources: &mut Sources) {
         }
     }
     why.into_iter().for_each(|error| sources.note_error(error));
-}
-
-/// Moves the round-robin position back to the source that was read last, so that the event that did not fit in this
-/// page starts the next page.
-fn repeat_turn(sources: &mut Sources) {
-    let last = sources.turn() + sources.iter().count().saturating_sub(1);
-    *sources = std::mem::replace(sources, Sources::new(Vec::new())).beginning_with(last);
 }

@@ -189,7 +189,9 @@ async fn deliver(
         let lease = match share.lease(shared, subscription, &batch.events) {
             Ok(lease) => lease,
             Err(later) => {
-                share = later; // drop the batch, and reread it when there is memory
+                // Drop the batch, and reread it when there is memory. Another source must not use up that memory.
+                share = later;
+                sources.repeat_turn();
                 continue;
             }
         };

@@ -54,6 +54,19 @@ fn stalled_subscribers_respect_the_output_memory_limit_and_do_not_block_other_cl
 }
 
 #[test]
+fn an_event_that_waits_for_output_memory_is_not_overtaken_by_other_streams() {
+    let (server, mut writer) = connected_with(BUDGET);
+    append(&mut writer, "large", &vec![b'x'; 9 << 20]);
+    (0..3).for_each(|_| append(&mut writer, "small", b"x"));
+    let mut reader = server.resp3();
+    reader.send("ESUB large small FROM 0");
+    reader.reply();
+    reader.reply();
+    let lengths = [(); 4].map(|()| reader.frame().event.string("payload").len());
+    assert_eq!(lengths, [9 << 20, 1, 1, 1]);
+}
+
+#[test]
 fn large_replies_wait_for_output_memory_without_blocking_small_replies() {
     let (server, mut writer) = connected_with(BUDGET);
     append(&mut writer, "large", &vec![b'x'; 15 << 20]);
