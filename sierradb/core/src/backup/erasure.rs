@@ -18,7 +18,7 @@ use super::files::{Goal, LogFiles};
 use super::origin::{LogPlace, Origin};
 use super::ranges::Ranges;
 use super::report::Report;
-use super::rewrite::redact_segment;
+use super::rewrite::{RedactedSegment, redact_segment};
 use super::run::Run;
 use crate::index::removed::EventSet;
 use crate::index::removed::frames::tombstones;
@@ -73,14 +73,17 @@ impl<O: Origin> Run<'_, O> {
         for (end, old) in self.catalog.logs.clone().into_iter().zip(old_snapshot) {
             let (log, bucket_id) = (LogFiles::new(self.io, self.dir, end), end.place().bucket_id);
             let Some(first) = self.catalog.unapplied(bucket_id) else { continue };
-            let found = self.collect(&log, first).await?;
-            self.require(found.needs).await?;
-            self.redact(&log, &found.targets).await?;
-            self.catalog.set_applied(bucket_id);
-            // Without directory syncs, a power loss can keep the catalog but undo the replacement of a segment. So the
-            // next run applies the newest tombstones again.
-            if self.disk.has_skipped_sync() && !found.targets.is_empty() {
-                let LogPlace { segment, index, .. } = old.place();
+            let LogPlace { segment, index, .. } = old.place();
+            let (all, earlier) = self.collect(&log, first, index).await?;
+            self.require(all.needs).await?;
+            // Without directory syncs, a power loss can keep the catalog but undo the replacement of a segment. So
+            // tombstones count as unapplied until a later run finds nothing left to redact.
+            let was_undone = self.disk.has_skipped_sync() && self.redact(&log, &earlier).await?;
+            self.redact(&log, &all.targets).await?;
+            if !was_undone {
+                self.catalog.set_applied(bucket_id);
+            }
+            if self.disk.has_skipped_sync() && !all.targets.is_empty() {
                 self.catalog.add_unapplied(bucket_id, Unapplied { segment, index });
             }
             self.save().await?;
@@ -89,31 +92,47 @@ impl<O: Origin> Run<'_, O> {
         Ok(())
     }
 
+    /// Returns the tombstones from `first` on, and the targets of those among them that precede the log index `split`.
     async fn collect(
         &mut self,
         log: &LogFiles<'_>,
         first: Unapplied,
-    ) -> Result<Tombstones, BackupError> {
+        split: u64,
+    ) -> Result<(Tombstones, EventSet), BackupError> {
+        let mut earlier = EventSet::default();
         let (mut found, last) = (Tombstones::default(), log.end.last_segment());
         for number in first.segment..=last {
             self.report_erasing(log, number - first.segment, last + 1 - first.segment);
             // Collect each segment's tombstones separately, and keep them only if the scan succeeds. A segment file
             // from a different log is detected only at its end, and its tombstones must not be applied.
             let scan = || async {
-                let mut own = Tombstones::default();
-                Ok((log.scan(number, |frame| own.add(log, first, frame)).await?, own))
+                let (mut own, mut before) = (Tombstones::default(), Tombstones::default());
+                let scanned = log.scan(number, |frame| {
+                    own.add(log, first, frame);
+                    if frame.header.index < split {
+                        before.add(log, first, frame);
+                    }
+                });
+                Ok((scanned.await?, own, before))
             };
-            let (end, own) = self.with_repair(log, number, scan).await?;
+            let (end, own, before) = self.with_repair(log, number, scan).await?;
             found.targets.unite(own.targets);
             found.needs.unite(own.needs);
+            earlier.unite(before.targets);
             if number < last {
                 self.catalog.set_length(LogPlace::end_of(&end));
             }
         }
-        Ok(found)
+        Ok((found, earlier))
     }
 
-    async fn redact(&mut self, log: &LogFiles<'_>, targets: &EventSet) -> Result<(), BackupError> {
+    /// Redacts `targets`, and returns whether any of them still had content.
+    async fn redact(
+        &mut self,
+        log: &LogFiles<'_>,
+        targets: &EventSet,
+    ) -> Result<bool, BackupError> {
+        let mut had_content = false;
         let (mut left, last) = (targets.len(), log.end.last_segment());
         for number in (1..=last).rev() {
             if left == 0 || (number < last && mutant!(self.io, mirror_skips_old_segments)) {
@@ -124,14 +143,15 @@ impl<O: Origin> Run<'_, O> {
                 continue;
             }
             self.report_erasing(log, last - number, last);
-            let (ranges, end) =
+            let RedactedSegment { ranges, end, is_changed } =
                 self.with_repair(log, number, || redact_segment(log, number, targets)).await?;
+            had_content |= is_changed;
             left = left.saturating_sub(ranges.count(targets));
             if known.is_none() && number < last {
                 ranges.store(log, number, Goal::of(&end)).await?;
             }
         }
-        Ok(())
+        Ok(had_content)
     }
 
     /// Runs `work` on a segment. If the segment is corrupt, this repairs it and runs `work` once more.

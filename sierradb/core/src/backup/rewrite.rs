@@ -18,8 +18,16 @@ use crate::segment::file::{ActiveSegment, SegmentFile};
 use crate::segment::frame::{self, Frame};
 use crate::segment::patch::FramePatch;
 
-/// Redacts the `erased` events in a segment. Returns the segment's sequence range for each partition, and its end
-/// position. Durable on return.
+/// The result of [`redact_segment`].
+pub(super) struct RedactedSegment {
+    /// The segment's sequence range for each partition.
+    pub(super) ranges: Ranges,
+    pub(super) end: ActiveSegment,
+    /// Whether the segment still held content of the erased events.
+    pub(super) is_changed: bool,
+}
+
+/// Redacts the `erased` events in a segment. Durable on return.
 ///
 /// # Errors
 /// Fails with [`BackupError::NoFrame`] if the segment is corrupt, or with a disk error.
@@ -27,7 +35,7 @@ pub(super) async fn redact_segment(
     log: &LogFiles<'_>,
     number: u64,
     erased: &EventSet,
-) -> Result<(Ranges, ActiveSegment), BackupError> {
+) -> Result<RedactedSegment, BackupError> {
     let max_events =
         log.io.knob(site!("backup.redaction_batch"), REDACTION_BATCH_EVENTS.get() as u64, 8);
     let mut batch = Batch { log, number, erased, max_events, frames: Vec::new(), events: 0 };
@@ -49,6 +57,7 @@ pub(super) async fn redact_segment(
         }
     });
     let end = scanned.await?;
+    let is_changed = batch.events > 0;
     let (mut reader, end_offset) = (log.reader(), end.end().end_offset);
     while let Some(place) = rest.as_mut().filter(|it| it.offset < end_offset) {
         let frames = reader.frames(*place).await?.ok_or_else(|| place.lacks(TOO_SHORT))?;
@@ -64,7 +73,7 @@ pub(super) async fn redact_segment(
         }
     }
     batch.flush().await?;
-    Ok((ranges, end))
+    Ok(RedactedSegment { ranges, end, is_changed })
 }
 
 /// A batch of redacted frames from one segment, which are written together in a single journaled overwrite.

@@ -152,7 +152,7 @@ fn backup_applies_a_multi_batch_erasure_to_plain_and_compacted_segments() {
 }
 
 #[test]
-fn backup_without_directory_syncs_repeats_an_erasure_in_the_next_run_only() {
+fn backup_without_directory_syncs_repeats_an_erasure_until_it_has_lasted() {
     const EINVAL: i32 = 22;
     simulated(1, async |mut world| {
         world.fill(60).await;
@@ -171,9 +171,13 @@ fn backup_without_directory_syncs_repeats_an_erasure_in_the_next_run_only() {
         let redacted = world.host.current_image(FIRST).unwrap();
         assert!(redacted != outdated);
         // A power loss undoes the rename that replaced the compacted segment.
-        world.host.put_file(FIRST, &outdated);
+        for _ in 0..3 {
+            world.host.put_file(FIRST, &outdated);
+            back_up(&world).await;
+            assert!(world.host.current_image(FIRST).unwrap() == redacted);
+            assert!(catalog(&world).contains("unapplied"));
+        }
         back_up(&world).await;
-        assert!(world.host.current_image(FIRST).unwrap() == redacted);
         let reports = run_backup(&world, world.db.clone(), Pace::default()).await;
         assert!(reports.contains(&Report::DirectoriesNotSynced));
         assert!(!catalog(&world).contains("unapplied"));
