@@ -27,6 +27,7 @@ pub(super) const BUGS: &[Mutant] = &[
     servers(1, "old_delivery_accepted", "a group accepts the ACK of a delivery that it has replaced", 40),
     servers(1, "new_leader_delivers_at_once", "after a crash, a group delivers before the old leases have expired", 60),
     servers(3, "deposed_leader_delivers", "a leader delivers a batch without confirming that it still leads", 200),
+    servers(3, "group_starts_early", "a new group starts at the end of its leader's stalled log", 200),
     servers(1, "handover_used_twice", "the note of a planned handover is used again after a crash", 200),
     servers(1, "position_before_park", "a group saves its positions but not its parked streams", 40),
     servers(1, "retry_skips_event", "the retry of a parked stream skips an event", 20),
@@ -53,6 +54,8 @@ pub enum Action {
     Client(u8),
     /// An extra worker reads a batch from the machine with this number, and never acknowledges the batch.
     Visit(u8),
+    /// An extra worker creates the group `FROM LATEST` through the machine with this number, during appends.
+    CreateLatest(u8),
     /// Waits for the faults to end, then processes batches until every event is done or parked.
     Drain,
     /// Retries all parked streams, then processes batches until no stream is parked.
@@ -68,7 +71,25 @@ pub(super) fn draw(draw: &mut Prng, spec: &mut RunSpec) -> Vec<Script<Step>> {
     if spec.settings.nodes > 2 && draw.chance(1, 4) {
         visits.extend(depose(draw, spec));
     }
-    (0..actors).map(|_| script(draw, faults_ms, std::mem::take(&mut visits))).collect()
+    let mut scripts: Vec<_> =
+        (0..actors).map(|_| script(draw, faults_ms, std::mem::take(&mut visits))).collect();
+    if spec.settings.nodes > 2 && spec.settings.buckets > 1 && draw.chance(1, 2) {
+        scripts.push(create_during_stall(draw, spec));
+    }
+    scripts
+}
+
+/// Stalls the buckets of one node, too briefly to move their leadership. Returns a script that creates a group meanwhile.
+/// Bucket 0 keeps working, because it stores the definitions of groups.
+fn create_during_stall(draw: &mut Prng, spec: &mut RunSpec) -> Script<Step> {
+    let nodes = spec.settings.nodes;
+    let node = u8::try_from(draw.below(nodes.into())).unwrap_or(0);
+    let at_ms = draw.between(4_000, 10_000);
+    let stalls =
+        (1..spec.settings.buckets).map(|bucket| Act::StallBucket { node, bucket, for_ms: 900 });
+    spec.nemesis.extend(stalls.map(|act| Scheduled { at_ms, act }));
+    let create = (at_ms, Action::CreateLatest((node + 1) % nodes));
+    seeded(draw, vec![create, (spec.settings.faults_ms, Action::Drain)])
 }
 
 /// Stops a node cleanly so that it hands its groups over, and sometimes crashes it afterwards. Returns actions that
@@ -120,19 +141,20 @@ pub(super) async fn play(seat: &Seat, script: &[Timed<Step>]) -> Checked {
     let during_faults = async |number: u8| {
         let mut client = Client::new(&group, 2 + 3 * usize::from(number));
         let is_own = |it: &&Timed<Step>| match it.step.action {
-            Action::Visit(_) => number > WORKERS,
+            Action::Visit(_) | Action::CreateLatest(_) => number > WORKERS,
             action => action == Action::Client(number),
         };
         for Timed { at_ms, step } in script.iter().filter(is_own) {
             seat.at(*at_ms).await;
             let draw = &mut Prng::new(step.seed);
-            if let Action::Visit(machine) = step.action {
+            if let Action::Visit(machine) | Action::CreateLatest(machine) = step.action {
                 let is_member =
                     seat.fleet().machine(machine.into()).standing.get() == Standing::Member;
                 client.link = if is_member { seat.connect(machine.into()).await } else { None };
             }
             match step.action {
                 _ if seat.stage.is_quiet() => break,
+                Action::CreateLatest(_) => client.create_latest(draw).await?,
                 _ if !client.prepare(draw).await? => {}
                 Action::Client(WORKERS) => client.operate(draw).await?,
                 Action::Client(_) => client.work(draw).await?,
@@ -148,7 +170,7 @@ pub(super) async fn play(seat: &Seat, script: &[Timed<Step>]) -> Checked {
         let draw = &mut Prng::new(step.seed);
         seat.does(format_args!("{:?}", step.action));
         match step.action {
-            Action::Client(_) | Action::Visit(_) => continue,
+            Action::Client(_) | Action::Visit(_) | Action::CreateLatest(_) => continue,
             Action::Recreate if !client.delete(draw).await? => break,
             action => client.drain(action == Action::RetryAll, draw).await?,
         }

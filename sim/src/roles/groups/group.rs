@@ -81,16 +81,19 @@ impl<'a> Group<'a> {
     /// Returns the `EGROUP CREATE` arguments, which this method generates at random on first use.
     pub(super) fn arguments(&self, draw: &mut Prng) -> String {
         if self.arguments.borrow().is_empty() {
-            self.define(draw);
+            self.define(draw, false);
         }
         self.arguments.borrow().clone()
     }
 
-    fn define(&self, draw: &mut Prng) {
+    /// Draws the arguments of `EGROUP CREATE`. With `is_latest`, they include `FROM LATEST`.
+    pub(super) fn define(&self, draw: &mut Prng, is_latest: bool) {
         let world = &self.seat.stage.world;
         let floor = |partition| world.ledger.borrow().sequence_floor(partition);
         let (from, starts): (_, Vec<u64>) = match draw.below(4) {
-            0 => ("LATEST".to_owned(), (0..world.partitions).map(floor).collect()),
+            kind if kind == 0 || is_latest => {
+                ("LATEST".to_owned(), (0..world.partitions).map(floor).collect())
+            }
             1 => (format!("MAP 0={} DEFAULT 0", floor(0)), vec![floor(0)]),
             _ => ("0".to_owned(), Vec::new()),
         };

@@ -1,5 +1,6 @@
 //! The operator appends events, inspects the group, retries its parked streams, and moves the leadership of buckets.
 
+use futures_util::future::{try_join, try_join_all};
 use sierradb_io::Prng;
 use sierradb_protocol::reply::{GroupInfo, ParkedStream};
 use sierradb_protocol::{ErrorCode, Value};
@@ -9,7 +10,7 @@ use super::pick;
 use crate::roles::Role;
 use crate::violation::{Checked, Violation, require};
 use crate::workload::answer::unreadable;
-use crate::workload::stage::now_ms;
+use crate::workload::stage::{now_ms, sleep_ms};
 
 impl Client<'_> {
     pub(super) async fn operate(&mut self, draw: &mut Prng) -> Checked {
@@ -33,6 +34,39 @@ impl Client<'_> {
                 Ok(())
             }
         }
+    }
+
+    /// Creates the group `FROM LATEST` and reads from it, while appends to several keys may still be in flight.
+    pub(super) async fn create_latest(&mut self, draw: &mut Prng) -> Checked {
+        let (seat, seed) = (self.seat, draw.next_u64());
+        let appends = (0..4).map(async |key| match seat.connect_any(&mut Prng::new(seed)).await {
+            Some(mut link) => seat.append(&mut link, key, 0).await,
+            None => Ok(None),
+        });
+        let create = async {
+            sleep_ms(200).await;
+            self.read_ends().await?;
+            self.group.define(draw, true);
+            if self.prepare(draw).await? {
+                self.read("").await?;
+            }
+            Ok(())
+        };
+        try_join(try_join_all(appends), create).await.map(drop)
+    }
+
+    /// Reads the end of each partition, which the model then knows to be committed.
+    async fn read_ends(&mut self) -> Checked {
+        let (stage, floors) = (&self.seat.stage, self.seat.floors());
+        let (era, Some(link)) = (stage.era(), &mut self.link) else { return Ok(()) };
+        for (partition, floor) in (0..).zip(floors) {
+            if let Some(Value::Integer(last)) = link.ask_line(&format!("EPSEQ {partition}")).await
+                && stage.era() == era
+            {
+                stage.world.partition_ends(partition, last.unsigned_abs() + 1, floor)?;
+            }
+        }
+        Ok(())
     }
 
     pub(super) async fn parked(&mut self) -> Result<Option<Vec<ParkedStream>>, Violation> {

@@ -75,15 +75,14 @@ impl Definition {
         Duration::from_millis(self.create.lease_ms)
     }
 
-    /// Returns the group's start sequence in a partition that this node leads. The result is clamped to the partition's
-    /// end and to any restore point, because a restore or `recover` may have truncated the log.
+    /// Returns the group's start sequence in a partition. The result is clamped to any restore point, because a restore
+    /// or `recover` may have truncated the log.
     pub(super) fn start(&self, service: &Groups, partition: PartitionId) -> u64 {
         let of = |sequences: &[u64]| sequences.get(usize::from(partition.get())).copied();
         let fork =
             service.fork.as_ref().filter(|_| self.database_id != service.database.identity());
         let shared_end = fork.and_then(|it| of(&it.next_sequences)).unwrap_or(u64::MAX);
-        let end = service.database.local().watch_all().watermark(partition);
-        of(&self.starts).unwrap_or(0).min(shared_end).min(end)
+        of(&self.starts).unwrap_or(0).min(shared_end)
     }
 }
 

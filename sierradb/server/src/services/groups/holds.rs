@@ -41,8 +41,8 @@ impl Holds {
         let groups = matching(service, prefix).await?;
         let Some(first) = groups.first() else { return Ok(holds) };
         let lead = service.lead(bucket_id).ok_or(Refusal::PartitionUnavailable)?;
-        lead.load(service).await.map_err(|fault| fault.into_refusal(first))?;
         for group in &groups {
+            lead.load_group(service, group).await.map_err(|fault| fault.into_refusal(group))?;
             match hold_of(service, &lead, group, prefix) {
                 Ok(hold) => drop(holds.groups.insert(group.id, hold)),
                 Err(Fault::Deleted) => {}

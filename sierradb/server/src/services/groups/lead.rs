@@ -110,6 +110,29 @@ impl Lead {
         self.loaded.get_or_try_init(|| Box::pin(self.replay(service))).await.copied()
     }
 
+    /// Like [`Self::load`], but also waits until the local log has reached the start of a new group. Call it before
+    /// using the state of `group`.
+    pub(super) async fn load_group(
+        &self,
+        service: &Groups,
+        group: &Definition,
+    ) -> Result<(), Fault> {
+        self.load(service).await?;
+        if self.is_before_start(service, group) && !mutant!(service.io, group_starts_early) {
+            Box::pin(self.confirm(service)).await?;
+        }
+        Ok(())
+    }
+
+    /// Returns whether `group` has no state yet, and starts after the end of the local log. Either the followers have
+    /// committed events that this node is still writing, or the log has lost events.
+    pub(super) fn is_before_start(&self, service: &Groups, group: &Definition) -> bool {
+        let is_before =
+            |it| service.database.local().watch_all().watermark(it) < group.start(service, it);
+        !self.state().progress.groups.contains_key(&group.id)
+            && service.database.partitions_of(self.bucket_id).any(is_before)
+    }
+
     async fn replay(&self, service: &Groups) -> Result<(), Fault> {
         let read =
             |range| service.database.read_notes((self.bucket_id, NoteStream::Progress), range);
@@ -198,12 +221,14 @@ impl Lead {
         if service.definitions.is_deleted(group.id, group.version) {
             return Err(Fault::Deleted);
         }
+        // A start is after the end only if the log has lost events.
+        let end = |it| service.database.local().watch_all().watermark(it);
         let group_state = state.progress.groups.entry(group.id).or_insert_with(|| GroupState {
             version: group.version,
             cursors: service
                 .database
                 .partitions_of(self.bucket_id)
-                .map(|it| Cursor::at(group.start(service, it)))
+                .map(|it| Cursor::at(group.start(service, it).min(end(it))))
                 .collect(),
             ..GroupState::default()
         });

@@ -49,7 +49,7 @@ pub(super) async fn peek(
         let first = spread(turn, leads.len());
         leads.rotate_left(first);
         for lead in leads {
-            let looked = match lead.load(service).await {
+            let looked = match lead.load_group(service, group).await {
                 Ok(()) => look(service, &lead, group, consumer, &mut peeked, &mut awaited),
                 Err(fault) => Err(fault),
             };

@@ -26,7 +26,7 @@ pub(super) async fn run(
     dialect: Dialect,
 ) -> Result<Outcome, Fault> {
     let lead = service.lead(bucket_id).ok_or(Fault::NotLeader)?;
-    lead.load(service).await?;
+    lead.load_group(service, group).await?;
     let here = Leader { service, lead: &lead, group };
     let outcome = match command {
         EGroup::Read(read) => deliver::take(service, &lead, group, read, dialect).await,

@@ -23,7 +23,8 @@ pub(crate) fn backlogs(service: &Groups) -> Vec<Backlog> {
     let mut leads = service.leads();
     leads.retain(|lead| lead.is_loaded());
     let groups = service.definitions.all().into_iter().map(|group| {
-        let rows = leads.iter().filter_map(|it| serve::partition_rows(service, it, &group).ok());
+        let ready = leads.iter().filter(|it| !it.is_before_start(service, &group));
+        let rows = ready.filter_map(|it| serve::partition_rows(service, it, &group).ok());
         let (lag, parked) =
             rows.flatten().fold((0, 0), |sum, it| (sum.0 + it.lag, sum.1 + it.parked));
         Backlog { group: group.create.group.clone(), lag, parked }
