@@ -5,6 +5,7 @@
 mod balance;
 mod bundle;
 mod conformance;
+mod diverged;
 mod everything;
 mod fixtures;
 mod full;

@@ -287,13 +287,13 @@ impl Shared {
         }
     }
 
-    /// Returns true if a majority follows the leader from which this replica has diverged, and no majority shares this
-    /// replica's history.
+    /// Returns true if a majority follows the leader from which this replica has diverged, and no majority can share
+    /// this replica's history.
     async fn is_outvoted(&self, handle: &ReplicaHandle) -> bool {
         let (status, bucket_id) = (handle.status(), handle.log.bucket_id());
         let Verification::Disputed { leader, .. } = status.verification else { return false };
         let remote = Remote::new(self, node_of(leader), bucket_id, Authority::Majority);
-        let Some(LogSample { term, .. }) = remote.ask(0, 0).await else { return false };
+        let Some(LogSample { term, last_index, .. }) = remote.ask(0, 0).await else { return false };
         let leader = Leadership { term, leader };
         let checked = self.compare_with(handle, leader, &status, disputed_range(&status)).await;
         let Checked::Differs(index) = checked else { return false };
@@ -303,8 +303,13 @@ impl Shared {
         let mut agreeing = usize::from(voters.contains(&self.id()));
         for node in self.replicas.others(bucket_id) {
             let remote = Remote::new(self, node, bucket_id, Authority::Committed);
-            let compared = Pair(&handle.log, &remote).committed(index..=index).await;
-            agreeing += usize::from(compared == Comparison::Equal);
+            let may_agree = match Pair(&handle.log, &remote).committed(index..=index).await {
+                Comparison::Equal => true,
+                Comparison::Differs(_) => false,
+                // The followers of a leader whose log ends before the entry have nothing to compare.
+                Comparison::Unknown => index <= last_index,
+            };
+            agreeing += usize::from(may_agree);
         }
         2 * agreeing <= voters.len()
     }
