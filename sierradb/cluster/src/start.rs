@@ -195,7 +195,8 @@ impl Node {
         let database = open_empty(io, dir, options).await?;
         let stored = match load(io, dir).await {
             Ok(None) => {
-                Record::fresh(NodeId(0), incarnation).store(io, dir).await.map_err(JoinError::from)
+                let record = Record::fresh(NodeId(0), incarnation);
+                record.store_holding(io, dir, database.clone()).await.map_err(JoinError::from)
             }
             found => found.map(drop),
         };
@@ -322,7 +323,11 @@ impl OpenNode {
                 }
             }
         }
-        Ok(self.record.store(&self.io, &dir).await.map_err(JoinError::from)?)
+        Ok(self.store_record().await?)
+    }
+
+    async fn store_record(&self) -> Result<(), JoinError> {
+        Ok(self.record.store_holding(&self.io, &self.options.dir, self.database.clone()).await?)
     }
 
     /// Makes the data directory use its cluster's partition key rule. A cluster that is created from a single directory
@@ -372,6 +377,7 @@ impl OpenNode {
         }
         let applicant = Applicant {
             io: &self.io,
+            database: &self.database,
             link,
             options: &self.options,
             charter: &self.charter,
@@ -382,7 +388,7 @@ impl OpenNode {
         let (table, met) = applicant.find_place().await?;
         self.take_place(table).await?;
         let trusted = note_met(&mut self.record, met);
-        self.record.store(&self.io, &self.options.dir).await.map_err(JoinError::from)?;
+        self.store_record().await?;
         link.set_peers(&self.peers());
         Ok(trusted)
     }

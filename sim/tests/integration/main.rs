@@ -4,6 +4,7 @@
 
 mod balance;
 mod bundle;
+mod cancelled;
 mod conformance;
 mod diverged;
 mod everything;

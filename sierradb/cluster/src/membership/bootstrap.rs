@@ -8,6 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
+use sierradb::Database;
 use sierradb_io::{Class, ClusterLink, Io, LinkEpoch, LinkEvent, Mono, NodeId, mutant, site};
 use uuid::Uuid;
 
@@ -68,6 +69,7 @@ impl From<RecordError> for JoinError {
 /// A data directory that is not a cluster member yet.
 pub(crate) struct Applicant<'a> {
     pub(crate) io: &'a Io,
+    pub(crate) database: &'a Database,
     pub(crate) link: &'a dyn ClusterLink,
     pub(crate) options: &'a NodeOptions,
     pub(crate) record: &'a mut Record,
@@ -203,7 +205,8 @@ impl Applicant<'_> {
         }
         if !std::mem::replace(&mut self.record.is_stand_in, true) {
             self.peers.iter().for_each(|peer| self.greet(*peer));
-            if let Err(error) = self.record.store(self.io, dir).await {
+            if let Err(error) = self.record.store_holding(self.io, dir, self.database.clone()).await
+            {
                 tracing::warn!(%error, "failed to record that this directory is waiting to replace a node; check the disk");
             }
         }

@@ -217,8 +217,22 @@ impl Record {
 
     /// Replaces the record in `dir`. Durable on return.
     pub(crate) async fn store(&self, io: &Io, dir: &Path) -> Result<(), RecordError> {
+        self.store_holding(io, dir, ()).await
+    }
+
+    /// Like [`Self::store`], but keeps `lock` until the write has ended, even if the caller is cancelled. Startup passes
+    /// its database, so that the directory stays locked.
+    pub(crate) async fn store_holding(
+        &self,
+        io: &Io,
+        dir: &Path,
+        lock: impl Send + 'static,
+    ) -> Result<(), RecordError> {
         let (world, dir, bytes) = (io.clone(), dir.to_owned(), self.encode());
-        let stored = on_own_thread(io, async move { world.replace_file(&dir, NAME, bytes).await });
+        let stored = on_own_thread(io, async move {
+            let _lock = lock;
+            world.replace_file(&dir, NAME, bytes).await
+        });
         let interrupted = || RecordError::Damaged { cause: "interrupted".into() };
         Ok(stored.await.ok_or_else(interrupted)??)
     }

@@ -2,7 +2,7 @@
 //! before a backup or shutdown.
 
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, PoisonError};
 
 use sierradb::Feature;
 use sierradb_cluster::{JoinError, Node, PeerAccess, SharedUsers};
@@ -26,6 +26,8 @@ use crate::data::store::Store;
 /// Fails if a server without peers has no users file and cannot read its users from the log, or if the node is excluded
 /// from its cluster while it waits.
 pub(crate) async fn settle(users: &Arc<Users>, store: &Store) -> Result<(), StartError> {
+    *users.sources.database.lock().unwrap_or_else(PoisonError::into_inner) =
+        Some(store.local().clone());
     let (io, dir) = (&users.sources.io, &users.sources.dir);
     let sharing = Sharing { users, store, effects: &Effects::default() };
     sharing.set_new(marker::NEW.exists(io, dir).await.map_err(UsersError::from)?).await;

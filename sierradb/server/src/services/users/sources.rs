@@ -7,9 +7,10 @@
 //! a file, if it has other users.
 
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
+use sierradb::Database;
 use sierradb_io::{Io, mutant};
 
 use super::document::{Document, Table};
@@ -38,6 +39,8 @@ pub(super) struct Sources {
     fixed: Table,
     /// The value of `auth.password`.
     password: Option<String>,
+    /// The database, once it is open. It keeps the directory locked while a write outlives a cancelled startup.
+    pub(super) database: Mutex<Option<Database>>,
 }
 
 /// An operation on the users file.
@@ -100,6 +103,7 @@ impl Sources {
             is_named: config.users_file.is_some(),
             fixed: Document::parse(io, "auth.users", fixed, &Document::default())?.table(),
             password: config.password.clone(),
+            database: Mutex::default(),
         })
     }
 

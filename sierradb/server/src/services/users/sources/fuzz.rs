@@ -46,6 +46,7 @@ pub async fn check_users_file(io: &Io, dir: &Path, input: UsersInput<'_>) -> boo
         is_named: false,
         fixed: fixed.table(),
         password: password.map(str::to_owned),
+        database: Default::default(),
     };
     let stored = start(&sources, file).await;
     let Some(text) = std::str::from_utf8(file).ok().filter(|text| !text.contains('\0')) else {

@@ -1,0 +1,62 @@
+//! Cancels the first startup of a server at each of its steps, as a stop signal does.
+
+use std::future::poll_fn;
+use std::task::Poll;
+use std::time::Duration;
+
+use sierradb_io::sim::{DiskAction, Latency, SimConfig, run_with};
+use sierradb_server::Server;
+use sierradb_server::config::{self, Config, ConfigFile, Machine, Sources};
+use sim::workload::stage::sleep_ms;
+
+fn config(extra: &str) -> Config {
+    let text = format!(
+        "dir = '/data'\nnetwork.client_address = '127.0.0.1:9090'\nbucket.count = 1\npartition.count = 1\n\
+         segment.size_bytes = 131072\nauth.password = 'secret'\nnetwork.cluster_address = '/ip4/127.0.0.1/tcp/7890'\n{extra}"
+    );
+    let file = Some(ConfigFile { name: "test.toml".to_owned(), text });
+    let loaded = config::load(&Sources { file, ..Sources::default() }).expect("it is valid");
+    let machine = Machine { cores: 2, ..Machine::default() };
+    let mut config = config::check(loaded, &machine).expect("it is valid");
+    if let Some(cluster) = &mut config.cluster {
+        (cluster.transport, cluster.call_wait) = (config::Transport::Tcp, Duration::ZERO);
+    }
+    config
+}
+
+/// Polls a startup `polls` times and drops it. Returns whether the startup had finished.
+fn cancel_after(polls: u32, extra: &str) -> bool {
+    let latency = Some(Latency { base_us: 1_000, per_mib_us: 0, tail_us: 0 });
+    run_with(1, SimConfig { latency, ..SimConfig::default() }, async |host| {
+        host.make_dir("/data");
+        let (mut start, mut left) = (Box::pin(Server::start(host.boot(), config(extra))), polls);
+        let started = poll_fn(|context| {
+            left -= 1;
+            match start.as_mut().poll(context) {
+                Poll::Pending if left == 0 => Poll::Ready(None),
+                polled => polled.map(Some),
+            }
+        });
+        if let Some(server) = started.await {
+            server.expect("the disk is healthy").stop().await;
+            return true;
+        }
+        drop(start);
+        sleep_ms(5_000).await;
+        let history = host.take_history();
+        let unlock = history
+            .iter()
+            .rposition(|it| it.action == DiskAction::Unlock && it.path.ends_with("LOCK"));
+        let late = history.get(unlock.map_or(0, |at| at + 1));
+        assert!(late.is_none(), "after {polls} polls, this followed the unlock: {late:?}");
+        false
+    })
+}
+
+#[test]
+fn a_cancelled_startup_writes_nothing_after_it_has_unlocked_the_directory() {
+    for extra in ["", "cluster.allow_join = true"] {
+        let polls = (1..2_000).find(|polls| cancel_after(*polls, extra));
+        assert!(polls > Some(3), "{extra}: {polls:?}");
+    }
+}
