@@ -336,7 +336,9 @@ impl Replay<'_> {
             segment: span.header.number,
             offset: FIRST_FRAME_OFFSET,
         });
-        let mut marks: Vec<Mark> = marks.collect();
+        let committed = tail.committed().min(end.next_index - 1);
+        // A segment without committed entries may be replaced by one that begins at another index.
+        let mut marks: Vec<Mark> = marks.filter(|mark| mark.index <= committed).collect();
         let last = (end.next_index - 1, end.last_term);
         let terms = terms(&self.spans, last).await?.unwrap_or_default();
         let standing = match &self.damage {
@@ -347,13 +349,11 @@ impl Replay<'_> {
             }
             None => Standing::Sound,
         };
-        let committed = tail.committed().min(end.next_index - 1);
         // Remember the file offset of the last committed entry. Replication reads that entry first when it compares
         // logs, and would otherwise scan the whole segment to find it.
         let newest = self.live.iter().rev().find_map(|it| Some((it.file.number, it.end?)));
         if let (Some((segment, end)), None) = (newest, &self.damage) {
-            let at = marks.partition_point(|mark| mark.index <= committed);
-            marks.insert(at, Mark { index: committed, segment, offset: end.last_frame_offset });
+            marks.push(Mark { index: committed, segment, offset: end.last_frame_offset });
         }
         let members = state.members_at(committed).clone();
         let start = LogStart {

@@ -142,3 +142,29 @@ fn consecutive_fetches_do_not_rescan_an_unsealed_segment() {
         assert_eq!(log.fetch(202, 702, piece_bytes).await.map(|it| it.len()), Ok(100));
     });
 }
+
+#[test]
+fn entries_can_be_fetched_after_replacing_segments_that_were_uncommitted_at_startup() {
+    let entries = sierradb_io::sim::run(1, async |host| {
+        let io = host.boot();
+        let (database, log) = open(&io, 1).await;
+        log.lead(2);
+        planned(&io, &database, &log, &Vec::from_iter(1..=10))
+    });
+    simulated(async |host| {
+        let (_database, log) = open(&host.boot(), 2).await;
+        // These entries are smaller, so their second segment begins at a higher index.
+        let old = (2..2_000).map(|index| ReplicaEntry::no_op(index, 1)).collect();
+        store(&log, Order { ticket: 1, entries: old, ..Order::default() }).await;
+        host.kill();
+        let (_database, log) = open(&host.boot(), 2).await;
+        let order =
+            Order { ticket: 1, cut_from: Some(2), entries: entries.clone(), ..Order::default() };
+        store(&log, order).await;
+        log.commit(11);
+        for entry in entries {
+            let fetched = log.fetch(entry.index, entry.index + 1, u64::MAX).await;
+            assert_eq!(fetched.map(|it| it.len()), Ok(1), "entry {}", entry.index);
+        }
+    });
+}
