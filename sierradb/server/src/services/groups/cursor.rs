@@ -50,6 +50,9 @@ impl Position {
     }
 
     fn fail(&mut self, batch: &Batch) {
+        if batch.end <= self.next {
+            return; // `RETRY … FROM` has skipped the batch
+        }
         self.failures = self.failures.saturating_add(1);
         self.failed_end = self.failed_end.max(batch.end);
         if batch.events == 1 {

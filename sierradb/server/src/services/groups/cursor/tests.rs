@@ -51,3 +51,14 @@ fn retrying_a_parked_stream_advances_its_position_but_not_the_main_position() {
     let (_, park) = cursor.retrying().unwrap();
     assert_eq!((park.position.next, park.version, cursor.position.next), (7, 4, 9));
 }
+
+#[test]
+fn the_expiry_of_a_skipped_retry_batch_is_no_failure_of_the_next_event() {
+    let mut cursor = Cursor::at(0);
+    cursor.park(&Batch { end: 9, events: 9, retry: None }, "s", 2, 4, "why".into());
+    let batch = Batch { end: 5, events: 1, retry: Some(("s".into(), 3)) };
+    cursor.lease = Some(Lease::new(1, "w", batch, at(0), None));
+    *cursor.track(Some("s")) = Position::at(5);
+    cursor.expire(at(10), LEASE);
+    assert_eq!(*cursor.track(Some("s")), Position::at(5));
+}
