@@ -220,7 +220,7 @@ struct Node {
 impl Node {
     fn new(spec: &ReplicaSpec, number: u8) -> Self {
         let seed = spec.seed;
-        let config = SimConfig {
+        let mut config = SimConfig {
             mutants: spec.mutants.clone(),
             host: number.into(),
             least_knobs: crate::config::least_knobs(seed),
@@ -229,6 +229,10 @@ impl Node {
             sectors: SectorWrites::Atomic,
             ..SimConfig::swarm(seed)
         };
+        crate::reader::recompute::enable(&mut config);
+        if config.read_log.is_some() {
+            config.read_log = Some(|_, _, _| None); // other lanes run the checks that read the log
+        }
         Self {
             id: NodeId(number.into()),
             host: SimHost::new(seed, config),

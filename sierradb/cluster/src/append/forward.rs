@@ -300,6 +300,7 @@ impl Shared {
             }
         }
         let begun = self.begin_attempt(forwarded, leader)?;
+        self.io.recompute(|_| forwarded.place.recompute());
         (forwarded.was_sent, forwarded.looked_back) = (true, None);
         Some(begun)
     }

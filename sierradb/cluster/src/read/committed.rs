@@ -1,6 +1,8 @@
 //! Readers that wait for the current commit index. One request to the leader serves all readers that arrived before it
 //! was sent.
 
+mod recompute;
+
 use sierradb_io::MutantFlag;
 use tokio::sync::oneshot;
 

@@ -11,6 +11,8 @@
 //! - Heartbeats are never delayed. Any other message to that follower, such as a read confirmation or a leadership
 //!   transfer, is sent after the deferred entries.
 
+mod recompute;
+
 use raft::eraftpb::MessageType;
 use sierradb_io::Mono;
 

@@ -15,6 +15,8 @@
 //!    term. By then, every entry of an earlier leader is either committed or gone.
 //! 5. A leader that steps down emits [`Effect::Follow`] before it applies any entry that another leader planned.
 
+mod recompute;
+
 use std::collections::{BTreeMap, VecDeque};
 
 use raft::eraftpb::{Entry, Message, MessageType};

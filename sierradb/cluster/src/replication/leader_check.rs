@@ -6,6 +6,8 @@
 //! not held back, so a comparison causes no election. A replica ignores a leader whose log differs, so a leader with
 //! the wrong history loses its majority.
 
+mod recompute;
+
 use std::collections::BTreeSet;
 
 use crate::knobs::MAX_UNCHECKED_MESSAGES;

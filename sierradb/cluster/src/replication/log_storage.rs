@@ -3,6 +3,8 @@
 //! Memory holds all unapplied entries, plus some applied ones for replicas that lag slightly. For older entries, the
 //! crate gets `LogTemporarilyUnavailable`, and asks again once the driver has read them.
 
+mod recompute;
+
 use std::cell::RefCell;
 use std::collections::VecDeque;
 

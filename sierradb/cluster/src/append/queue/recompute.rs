@@ -1,0 +1,18 @@
+//! Checks the order of an append queue in simulation.
+
+use super::QueueSlot;
+
+impl QueueSlot {
+    /// The batch must have been sent just now.
+    pub(crate) fn recompute(&self) {
+        let (state, own) = (self.line.lock(), self.number);
+        for (number, standing) in state.places.range(..=own) {
+            assert!(standing.way.is_some(), "recomputed append order: {own} overtook {number}");
+            assert!(!standing.marks.is_empty(), "recomputed append marks: {number} has none");
+        }
+        for number in &state.back {
+            let way = state.places.get(number).map(|it| it.way);
+            assert_eq!(way, Some(None), "recomputed retry of batch {number}");
+        }
+    }
+}
