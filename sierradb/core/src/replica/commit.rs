@@ -106,6 +106,7 @@ impl Shared {
                 state.marks.push(Mark { index, segment, offset });
             }
         }
+        self.bucket.io.recompute(|_| runs.iter().for_each(|run| state.recompute(run)));
     }
 
     /// Acknowledges the appends up to `index`, whose entries are now indexed in `segment`.

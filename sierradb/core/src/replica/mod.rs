@@ -27,6 +27,7 @@ mod fetch;
 mod fingerprint;
 pub(crate) mod log;
 mod members;
+mod recompute;
 mod repair;
 mod space;
 mod start;
