@@ -15,6 +15,8 @@
 //!
 //! A dead voter is replaced first. Until then, no live voter is removed and no successor of one is promoted.
 
+mod recompute;
+
 use sierradb::replica::{MAX_CHANGED_MEMBERS, Membership};
 use sierradb_io::{MutantFlag, NodeId};
 

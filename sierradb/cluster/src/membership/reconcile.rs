@@ -180,6 +180,7 @@ impl Leading {
             },
         };
         let (verdict, is_planning) = (situation.verdict(), handle.status().planning.is_some());
+        io.recompute(|_| situation.check(verdict));
         let stage = self.stage(look, members, verdict);
         let is_paused = table.is_paused && !mutant!(io, pause_ignored);
         let is_held_up = is_paused || look.outdated.is_some();

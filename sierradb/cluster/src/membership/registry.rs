@@ -232,6 +232,7 @@ impl Shared {
                     }
                     Err(error) => return Some(Err(error)),
                 };
+                self.io.recompute(|_| table.check_amended(amendment, &next));
                 let (term, table) = (status.leadership.term, Some(next.encode()));
                 let proposal = Proposal { term, next: repeated(&members), table };
                 handle.put(|inbox| inbox.proposal = Some(proposal));

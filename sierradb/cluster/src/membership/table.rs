@@ -4,6 +4,8 @@
 //! their [record](super::record) and send it to their peers. The table lists the trusted directories and the *target*
 //! placement. Each bucket's own log defines its actual members.
 
+mod recompute;
+
 use serde::{Deserialize, Serialize};
 use sierradb_io::NodeId;
 use uuid::Uuid;

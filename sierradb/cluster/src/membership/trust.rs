@@ -5,6 +5,8 @@
 //! refused with a specific reason, and the others continue without it. Greetings carry the table, so a node that was
 //! down learns about new members from those members.
 
+mod recompute;
+
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
@@ -212,6 +214,7 @@ impl Trust {
         record: Record,
         trusted: BTreeMap<NodeId, LinkEpoch>,
     ) -> Self {
+        io.recompute(|_| record.table.iter().for_each(Table::check_wish));
         Self {
             io,
             dir,
@@ -274,6 +277,7 @@ impl Trust {
         }
         let (mut next, mut trusted) = (self.record.clone(), self.trusted.clone());
         next.set_table(table.clone());
+        self.io.recompute(|_| self.check_adopted(&next));
         trusted.retain(|node, _| {
             self.table().row(*node).is_some_and(|row| table.knows(*node, row.incarnation))
         });
@@ -338,6 +342,7 @@ impl Trust {
             self.note(next).await?;
         }
         self.trusted.insert(peer, epoch);
+        self.io.recompute(|_| self.check_heard(peer, greeting));
         Ok(greeting.boot)
     }
 

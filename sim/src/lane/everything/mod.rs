@@ -8,6 +8,7 @@
 mod audit;
 mod cache_equal;
 pub mod fleet;
+mod identity;
 mod leaks;
 mod node;
 mod replicas;

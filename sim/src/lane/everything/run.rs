@@ -13,6 +13,7 @@ use turmoil::Sim;
 
 use super::audit;
 use super::fleet::{Fleet, Standing};
+use super::identity::Identities;
 use super::node::Node;
 use super::strike::Nemesis;
 use super::tap::{Names, Tap};
@@ -57,6 +58,9 @@ const STOP_LIMIT_MS: u64 = 10_000;
 
 /// Number of steps allowed for the remaining tasks of a stopped server to finish.
 const STEPS_AFTER_STOP: u32 = 10;
+
+/// Interval at which the files that identify a data directory are checked.
+const IDENTITY_LOOK_MS: u64 = 2_000;
 
 /// Maximum number of trace lines kept per host when events are recorded.
 const HOST_LINES: usize = 1_000_000;
@@ -155,6 +159,7 @@ pub fn run(spec: &RunSpec, options: &Options) -> Outcome {
         names: Vec::new(),
         now_ms: 0,
         acts: 0,
+        identities: Identities::default(),
         tap,
     };
     let go = || spec.machine.limits.during(spec.seed, || course.go(&desks));
@@ -239,6 +244,7 @@ pub(super) struct Course<'a> {
     names: Vec<String>,
     now_ms: u64,
     acts: u64,
+    identities: Identities,
     /// Records network messages if trace events are kept.
     tap: Option<(Tap, Names)>,
 }
@@ -427,6 +433,11 @@ impl Course<'_> {
         }
         if self.stage.fleet.is_changing() {
             self.stage.world.disks.refresh()?; // a replica's files may be deleted soon
+        }
+        if self.now_ms % IDENTITY_LOOK_MS < self.spec.settings.tick_ms
+            && self.stage.world.is_whole()
+        {
+            self.identities.look(&self.stage.fleet)?;
         }
         is_over.map_err(|error| Violation::new("harness", "step", error.to_string()))
     }
