@@ -5,6 +5,8 @@
 //! it was sent, even if it gets an error or no reply. So each request is recorded before it is sent, and again if it
 //! succeeds.
 
+mod replies;
+
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
@@ -47,6 +49,10 @@ struct Lease {
     left_ms: Option<u64>,
     /// Whether a request has explicitly ended this delivery. The server accepts retries of that request.
     was_ended: bool,
+    /// The reply's `tries`, if `ids` is not empty.
+    tries: u32,
+    /// The ids of the events, if the batch is known not to be the retry of a parked stream.
+    ids: Vec<u128>,
 }
 
 /// An `EGROUP PARK` request that a worker has sent to suspend delivery of a stream.
@@ -56,6 +62,8 @@ struct Park {
     sequence: u64,
     sent_ms: u64,
     acknowledged_ms: Option<u64>,
+    /// The number of the first `RETRY` that was sent after the acknowledgement.
+    next_retry: usize,
 }
 
 /// The checker's model of one consumer group.
@@ -69,6 +77,10 @@ pub struct GroupModel {
     pub lease_ms: u64,
     /// Whether the group has a retry limit, after which the server parks a stream automatically.
     pub has_tries: bool,
+    /// The group's `TRIES`, for the checks of the role `groups`.
+    pub max_tries: Option<u32>,
+    /// The group's filter as arguments, for the checks of the role `groups`.
+    pub filter_args: Vec<Bytes>,
     /// The lowest and highest sequence at which the group may have started in each partition. The bounds differ for a
     /// group created with `FROM LATEST`.
     pub starts: BTreeMap<u16, (u64, u64)>,
@@ -168,6 +180,8 @@ impl GroupModel {
             renewed_ms: sent_ms,
             left_ms: None,
             was_ended: false,
+            tries: 0,
+            ids: Vec::new(),
         };
         self.leases.insert((partition, number), lease);
         self.check_leases(partition)
@@ -265,6 +279,7 @@ impl GroupModel {
             sequence,
             sent_ms: self.clock_ms.unwrap_or_else(now_ms),
             acknowledged_ms: None,
+            next_retry: 0,
         };
         self.parks.insert((self.era, batch.partition, batch.number), park);
     }
@@ -272,6 +287,7 @@ impl GroupModel {
     /// Records that the `PARK` for `batch`, or a retry of it, has succeeded.
     pub fn parked(&mut self, batch: &Batch) {
         if let Some(park) = self.parks.get_mut(&(self.era, batch.partition, batch.number)) {
+            park.next_retry = self.retries.len();
             park.acknowledged_ms = Some(self.clock_ms.unwrap_or_else(now_ms));
         }
     }

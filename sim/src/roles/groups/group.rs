@@ -104,7 +104,11 @@ impl<'a> Group<'a> {
         (model.lease_ms, model.has_tries) = (lease_ms, !tries.is_empty());
         model.starts = (0..).zip(starts).map(|(partition, it)| (partition, (it, it))).collect();
         match AnyCommand::from_args(&words(&format!("EGROUP CREATE g {arguments}"))) {
-            Ok(AnyCommand::EGroup(EGroup::Create(create))) => model.wanted.filter = create.filter,
+            Ok(AnyCommand::EGroup(EGroup::Create(create))) => {
+                (model.max_tries, model.filter_args) =
+                    (create.tries.map(u32::from), create.filter_args());
+                model.wanted.filter = create.filter;
+            }
             other => unreachable!("{arguments} is {other:?}"),
         }
         self.model.replace(model);

@@ -73,13 +73,18 @@ impl Client<'_> {
         let sent_ms = now_ms();
         let Some(reply) = self.ask("PARKED", "").await? else { return Ok(None) };
         let listed = ParkedStream::read_all(&reply).map_err(unreadable(&reply))?;
-        self.group.model.borrow().check_parked(&listed, sent_ms)?;
+        let (ghost, model) = (self.seat.stage.world.ghost.borrow(), self.group.model.borrow());
+        model.check_parked(&listed, sent_ms)?;
+        listed.iter().try_for_each(|it| model.check_parked_row(&ghost, it, sent_ms))?;
+        require(listed.is_sorted_by_key(|it| it.partition), "group", "parked-order", || {
+            format!("{listed:?}")
+        })?;
         Ok(Some(listed))
     }
 
     /// Sends `EGROUP INFO`, checks the reply, and returns the group's position in each partition.
     pub(super) async fn info(&mut self) -> Result<Option<Vec<u64>>, Violation> {
-        let (world, floors) = (&self.seat.stage.world, self.seat.floors());
+        let (world, floors, sent_ms) = (&self.seat.stage.world, self.seat.floors(), now_ms());
         let Some(reply) = self.ask("INFO", "").await? else { return Ok(None) };
         let info = GroupInfo::read(&reply).map_err(unreadable(&reply))?;
         world.advance()?;
@@ -92,6 +97,9 @@ impl Client<'_> {
             && info.partitions.len() == floors.len()
             && (info.lease_ms, info.max_tries.is_some()) == (model.lease_ms, model.has_tries);
         require(is_right, "group", "info", || format!("{info:?}; clients had seen {floors:?}"))?;
+        let is_as_created = (info.max_tries, &info.filter) == (model.max_tries, &model.filter_args);
+        require(is_as_created, "group", "info-definition", || format!("{info:?}"))?;
+        info.partitions.iter().try_for_each(|it| model.check_info_row(&ghost, it, sent_ms))?;
         Ok(Some(info.partitions.iter().map(|it| it.next).collect()))
     }
 
@@ -112,9 +120,18 @@ impl Client<'_> {
             None => String::new(),
         };
         arguments.extend(from.map(|version| format!(" FROM {version}")));
+        let mut held = self.group.model.borrow().held_streams(now_ms());
+        // A cluster may run the request twice, and a stream can catch up in between.
+        let is_single = self.link.as_ref().is_some_and(|it| self.seat.is_single(it.machine));
+        held.retain(|it| is_single && stream.as_ref().is_none_or(|own| own == it));
+        let counts = held.len()..=parked.map_or(usize::MAX, |_| 1);
         let number = self.group.model.borrow_mut().retrying(stream, from.unwrap_or(0));
         match self.ask("RETRY", &arguments).await? {
-            Some(Value::Integer(_)) => {
+            Some(Value::Integer(count)) => {
+                let is_right = usize::try_from(count).is_ok_and(|it| counts.contains(&it));
+                require(is_right, "group", "retry-count", || {
+                    format!("RETRY {arguments} got {count} instead of {counts:?}")
+                })?;
                 self.group.model.borrow_mut().retried(number);
                 self.seat.stage.count("groups: retries");
             }

@@ -58,7 +58,7 @@ impl Client<'_> {
         };
         let batch =
             if options == IDS_ONLY { self.take_rows(&reply) } else { self.take_maps(&reply) };
-        let Some(batch) = batch? else { return Ok(None) };
+        let Some((batch, tries)) = batch? else { return Ok(None) };
         let places: Vec<_> = batch.events.iter().map(|it| (it.partition, it.sequence)).collect();
         let is_valid = (1..=count).contains(&places.len())
             && places.is_sorted_by(|one, other| one < other)
@@ -73,10 +73,11 @@ impl Client<'_> {
         world.advance()?;
         let mut model = self.group.model.borrow_mut();
         model.delivered(&world.ghost.borrow(), &batch, &self.consumer, sent_ms)?;
+        model.tried(&batch, tries)?;
         Ok(Some(batch))
     }
 
-    fn take_maps(&self, reply: &Value) -> Result<Option<Batch>, Violation> {
+    fn take_maps(&self, reply: &Value) -> Result<Option<(Batch, u32)>, Violation> {
         let (world, model) = (&self.seat.stage.world, self.group.model.borrow());
         convert(GroupBatch::read(reply).map_err(answer::unreadable(reply))?, |event| {
             let seen = model.wanted.complete(world, answer::seen(event))?;
@@ -84,7 +85,7 @@ impl Client<'_> {
         })
     }
 
-    fn take_rows(&self, reply: &Value) -> Result<Option<Batch>, Violation> {
+    fn take_rows(&self, reply: &Value) -> Result<Option<(Batch, u32)>, Violation> {
         let world = &self.seat.stage.world;
         let fields = FieldList::of([EventField::EventId]).expect("one field is a list");
         world.advance()?;
@@ -154,11 +155,14 @@ impl Client<'_> {
     }
 }
 
+/// Returns the batch and its `tries`.
 fn convert<E>(
     batch: Option<GroupBatch<E>>,
     event: impl Fn(&E) -> Result<Seen, Violation>,
-) -> Result<Option<Batch>, Violation> {
-    let Some(GroupBatch { delivery, next, events, .. }) = batch else { return Ok(None) };
+) -> Result<Option<(Batch, u32)>, Violation> {
+    let Some(GroupBatch { delivery, next, tries, events, .. }) = batch else { return Ok(None) };
     let events = events.iter().map(event).collect::<Result<_, _>>()?;
-    Ok(Some(Batch { partition: delivery.partition.get(), number: delivery.number, next, events }))
+    let batch =
+        Batch { partition: delivery.partition.get(), number: delivery.number, next, events };
+    Ok(Some((batch, tries)))
 }

@@ -234,6 +234,9 @@ impl Lead {
         });
         group_state.is_inherited &= now < self.since + group.lease();
         group_state.cursors.iter_mut().for_each(|cursor| cursor.expire(now, group.lease()));
+        service.io.recompute(|_| {
+            group_state.cursors.iter().for_each(|it| it.recompute(now, group.lease()))
+        });
         Ok((group_state, now))
     }
 
@@ -279,6 +282,7 @@ impl Lead {
             let save = progress.begin_save(limit.min(PROGRESS_NOTE_BYTES.get()), spare_items);
             save.map_err(|error| errors::internal(&error.to_string()))?
         };
+        io.recompute(|_| save.recompute());
         let mut len = 0;
         for payload in std::mem::take(&mut save.payloads) {
             let (stream, content) =

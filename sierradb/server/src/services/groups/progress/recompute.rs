@@ -4,7 +4,7 @@ use sierradb::LoggedEvent;
 use sierradb::note::NoteStream;
 use sierradb_io::{Probe, Site};
 
-use super::{Cursor, Progress, Replay, base_of};
+use super::{Cursor, Item, Note, Progress, Replay, Save, base_of};
 
 impl Progress {
     pub(in crate::services::groups) fn recompute(
@@ -48,8 +48,35 @@ impl Progress {
                         .all(|(it, saved)| is_saved(it, saved, has_removals))
             });
             assert!(is_saved, "recomputed progress: {group:?} would be loaded as {saved:?}");
+            if let Some(saved) = saved.filter(|it| !it.is_open) {
+                let is_complete = group
+                    .cursors
+                    .iter()
+                    .zip(&saved.cursors)
+                    .all(|(it, saved)| is_handed_over(it, saved));
+                assert!(is_complete, "recomputed handover: {group:?} would be loaded as {saved:?}");
+            }
         }
     }
+}
+
+impl Save {
+    /// Checks that a crash between two records of this save cannot skip an event.
+    pub(in crate::services::groups) fn recompute(&self) {
+        let notes =
+            self.payloads.iter().filter_map(|it| serde_json::from_slice::<Note<Item>>(it).ok());
+        let kinds: Vec<_> = notes
+            .flat_map(|it| it.items)
+            .map(|it| (!matches!(it, Item::Park(..)), matches!(it, Item::Unpark(..))))
+            .collect();
+        assert!(kinds.is_sorted(), "recomputed order of parks, positions and unparks: {kinds:?}");
+    }
+}
+
+/// Whether `saved` has the current and the last finished delivery. The expiry of a lease needs no save.
+fn is_handed_over(cursor: &Cursor, saved: &Cursor) -> bool {
+    let lease = |it: &Cursor| it.lease.clone().map(|it| (it.number, it.consumer, it.batch));
+    cursor.ended == saved.ended && (cursor.lease.is_none() || lease(cursor) == lease(saved))
 }
 
 /// Whether `saved` lacks only what needs no save: failed deliveries, and steps over skipped or removed events.

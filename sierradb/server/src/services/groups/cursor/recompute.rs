@@ -1,0 +1,27 @@
+//! Checks in simulation that a cursor's lease and failures agree with its position.
+
+use std::time::Duration;
+
+use sierradb_io::Mono;
+
+use super::{Cursor, Position};
+
+impl Cursor {
+    /// Checks a cursor whose lease was removed if it was overdue at `now`.
+    pub(in crate::services::groups) fn recompute(&self, now: Mono, duration: Duration) {
+        let Position { next, failures, failed_end, has_failed_alone, .. } = self.position;
+        assert_eq!(failures > 0, next < failed_end, "recomputed failed batch: {self:?}");
+        // Only the first failure of an event can be shared with other events.
+        let possible = if has_failed_alone { 1..=u32::MAX } else { 0..=1 };
+        assert!(possible.contains(&failures), "recomputed failures: {self:?}");
+        let Some(lease) = &self.lease else { return };
+        assert!(!self.is_busy, "recomputed reservation of a leased partition: {self:?}");
+        assert!(now < Mono(lease.began) + duration, "recomputed expiry at {now:?}: {self:?}");
+        // A retry delivers only events that the main track has passed.
+        assert_eq!(
+            lease.batch.retry.is_some(),
+            lease.batch.end <= next,
+            "recomputed track: {self:?}"
+        );
+    }
+}

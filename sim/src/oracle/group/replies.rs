@@ -1,0 +1,123 @@
+//! Checks the tries and the parked streams that a group reports to the role `groups`.
+
+use std::collections::BTreeSet;
+
+use sierradb_protocol::reply::{GroupPartition, ParkedStream};
+
+use super::{Batch, GroupModel, Lease, Park, Stream, stream_of};
+use crate::oracle::ghost::Ghost;
+use crate::violation::{Checked, require};
+
+impl GroupModel {
+    /// Checks and records the `tries` of a batch that [`Self::delivered`] has accepted.
+    ///
+    /// # Errors
+    /// Fails if the earlier deliveries or the size of the batch contradict `tries`.
+    pub fn tried(&mut self, batch: &Batch, tries: u32) -> Checked {
+        let (partition, number) = (batch.partition, batch.number);
+        // A retried stream counts its failures separately from its partition.
+        let first = batch.events.first().filter(|it| !self.may_be_retried(&stream_of(it)));
+        let Some(first) = first else { return Ok(()) };
+        if let Some(lease) = self.leases.get_mut(&(partition, number)) {
+            (lease.tries, lease.ids) = (tries, batch.events.iter().map(|it| it.id).collect());
+        }
+        let count = batch.events.len();
+        let place = || {
+            format!(
+                "delivery {number:#x} of {count} events in partition {partition} is try {tries}"
+            )
+        };
+        // An event must fail alone before it is parked, which can take a second try.
+        let max = self.max_tries.map_or(u32::MAX, |it| it.max(2));
+        require((1..=max).contains(&tries), "group", "tries-limit", place)?;
+        require(tries == 1 || count == 1, "group", "not-isolated", place)?;
+
+        // Failures may be forgotten between epochs.
+        let leases = self.leases.range((partition, number >> 32 << 32)..=(partition, number));
+        leases.clone().zip(leases.skip(1)).try_for_each(|((key, old), (_, following))| {
+            let detail = || format!("{}, after {:#x}: {old:?}", place(), key.1);
+            let has_expired = old.left_ms.is_none_or(|ms| following.received_ms < ms);
+            let has_failed = has_expired && old.ids.contains(&first.id);
+            require(!has_failed || tries > 1, "group", "failure-lost", detail)?;
+            // Each delivery between the two can have failed once.
+            let max =
+                self.max_tries_after(key.1, old).map(|it| u64::from(it) + (number - key.1 - 1));
+            require(
+                max.is_none_or(|it| u64::from(tries) <= it),
+                "group",
+                "failure-invented",
+                detail,
+            )
+        })
+    }
+
+    /// Returns the highest `tries` of the delivery that follows `lease`, if it is known.
+    fn max_tries_after(&self, number: u64, lease: &Lease) -> Option<u32> {
+        let is_done = self.acknowledged.get(lease.ids.last()?) == Some(&number);
+        Some(if is_done { lease.tries.min(2) } else { lease.tries + 1 })
+    }
+
+    fn may_be_retried(&self, stream: &Stream) -> bool {
+        self.retries.iter().any(|(named, _)| named.as_ref().is_none_or(|it| it == stream))
+    }
+
+    /// Returns the streams that have certainly been parked from time `ms` until now.
+    pub fn held_streams(&self, ms: u64) -> BTreeSet<Stream> {
+        self.holding(ms).map(|(_, park)| park.stream.clone()).collect()
+    }
+
+    /// Checks one partition in the reply to an `INFO` that was sent at `sent_ms`.
+    ///
+    /// # Errors
+    /// Fails if the number of parked streams is impossible, or if the group has skipped an event.
+    pub fn check_info_row(&self, ghost: &Ghost, row: &GroupPartition, sent_ms: u64) -> Checked {
+        let partition = row.partition.get();
+        let held = self.held_streams(sent_ms).iter().filter(|it| it.0 == partition).count() as u64;
+        let sent = self.parks.keys().filter(|it| it.1 == partition).count() as u64;
+        require(
+            held <= row.parked && (self.has_tries || row.parked <= sent),
+            "group",
+            "info-parked",
+            || format!("{row:?}, but {held} of {sent} parks must be in effect"),
+        )?;
+        if row.parked > 0 { Ok(()) } else { self.check_position(ghost, partition, row.next, &[]) }
+    }
+
+    /// Checks one stream in the reply to a `PARKED` that was sent at `sent_ms`.
+    ///
+    /// # Errors
+    /// Fails if the log or the earlier requests contradict the row.
+    pub fn check_parked_row(&self, ghost: &Ghost, row: &ParkedStream, sent_ms: u64) -> Checked {
+        let (stream, detail) =
+            ((row.partition.get(), row.stream_id.clone()), || format!("{row:?}"));
+        let ids = ghost.ids_of(stream.0, Some(&stream.1)).iter();
+        let is_placed = ids.filter_map(|id| ghost.events().get(id)).all(|it| {
+            let version = it.version.cmp(&row.stream_version);
+            // During a retry, the version is only a lower bound.
+            version == it.sequence.cmp(&row.partition_sequence)
+                || (row.is_retrying && version.is_ge())
+        });
+        require(is_placed, "group", "park-misplaced", detail)?;
+        if row.is_retrying {
+            return require(self.may_be_retried(&stream), "group", "retry-invented", detail);
+        }
+        if let Some(rest) = row.reason.strip_prefix("failed ") {
+            let failures = rest.strip_suffix(" tries").and_then(|it| it.parse::<u32>().ok());
+            let is_due = failures.zip(self.max_tries).is_some_and(|(it, max)| it >= max);
+            return require(is_due, "group", "parked-early", detail);
+        }
+        let mut parks = self.parks.values().filter(|it| !self.is_released(it, sent_ms));
+        let is_explained =
+            parks.any(|it| it.stream == stream && it.sequence == row.partition_sequence);
+        require(is_explained, "group", "retry-lost", detail)
+    }
+
+    /// Returns whether a `RETRY` that certainly followed `park` has succeeded before time `ms`.
+    fn is_released(&self, park: &Park, ms: u64) -> bool {
+        park.acknowledged_ms.is_some()
+            && self.retries.iter().skip(park.next_retry).any(|(stream, replied_ms)| {
+                stream.as_ref().is_none_or(|it| *it == park.stream)
+                    && replied_ms.is_some_and(|it| it < ms)
+            })
+    }
+}
