@@ -3,7 +3,7 @@
 //! A fallback hides the bug that made it necessary. If an index is written or validated wrongly, all replies stay
 //! correct, and only the coverage mark of the fallback or a missing file shows the bug.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use sierradb_io::Site;
@@ -111,13 +111,38 @@ pub fn indexed(host: &SimHost) -> Checked {
 /// Checks a healthy store that was idle and has been closed.
 ///
 /// # Errors
-/// Fails if the next startup would have to scan an active segment that begins with an event.
+/// Fails if the next startup would have to scan an active segment that begins with an event, or if a merge has
+/// left a file behind.
 pub fn saved(host: &SimHost) -> Checked {
+    require_tidy_runs(host)?;
     let has_events = |path: &&PathBuf| is_nonzero(host, path, HEADER_BYTES + EVENT_COUNT_OFFSET);
     logs(host, 0).iter().filter_map(|log| log.last()).filter(has_events).try_for_each(|active| {
         require_file(host, &active.with_extension("ckp"), FIRST_DELTA_OFFSET)?;
         require_file(host, &active.with_file_name("unsealed.sdx"), 0)
     })
+}
+
+/// Requires that each run is complete and shares no segment with another run.
+fn require_tidy_runs(host: &SimHost) -> Checked {
+    let (buckets, mut covered) = (Path::new(DIR).join("buckets"), BTreeSet::new());
+    let files = host.files();
+    for (path, _) in files.iter().filter(|it| it.0.ancestors().nth(2) == Some(buckets.as_path())) {
+        let name = path.file_name().and_then(|it| it.to_str()).unwrap_or_default();
+        let Some((span, kind @ ("idx" | "idx.tmp"))) = name.split_once('.') else { continue };
+        let Some((first, last)) = span.split_once('-').filter(|it| it.0.len() == 10) else {
+            continue;
+        };
+        let [Ok(first), Ok(last)] = [first, last].map(str::parse::<u16>) else { continue };
+        let is_used = kind == "idx" && (first..=last).all(|it| covered.insert((path.parent(), it)));
+        require(is_used, "fallbacks", "run-left", || {
+            format!(
+                "{} on machine {} is a draft or overlaps another run",
+                path.display(),
+                host.config().host
+            )
+        })?;
+    }
+    Ok(())
 }
 
 /// Checks a boot without appends that followed an orderly close. `before` holds the marks from before that boot.

@@ -12,6 +12,7 @@ use sierradb_protocol::command::RetentionRule;
 use super::ghost::Ghost;
 use super::removals::{Effect, Note, RETAINED};
 use super::retention;
+use crate::config::Trouble;
 use crate::history::Seen;
 use crate::violation::{Checked, Violation, require};
 use crate::workload::stage::{Stage, now_ms};
@@ -137,10 +138,32 @@ pub fn check(stage: &Stage) -> Checked {
             let event =
                 event.ok_or_else(|| Violation::new("notes", "invalid", format!("{note:?}")))?;
             mandates.check_target(stage, &ghost, note, event)?;
+            if is_intact(stage) {
+                check_change(&ghost, note, event)?;
+            }
         }
     }
     mandates.last = (stage.era(), now_ms());
     require_expendable(&mandates, ghost.redacted().iter().copied())
+}
+
+/// Returns whether the servers can read every event, and have lost no removal record.
+#[must_use]
+pub fn is_intact(stage: &Stage) -> bool {
+    stage.era() == 0 && matches!(stage.world.trouble, Trouble::Crashes | Trouble::Full)
+}
+
+/// Checks that `note` changes the state of its target `event`, and that the trimmed events remain a prefix of the stream.
+fn check_change(ghost: &Ghost, note: &Note, event: &Seen) -> Checked {
+    let Some(stored) = &note.stored else { return Ok(()) };
+    let after = |it: &Seen| ghost.removals.state(it.position(), stored.version + 1);
+    let detail = || format!("{note:?} has version {} of {:?}", event.version, event.stream);
+    let before = ghost.removals.state(event.position(), stored.version);
+    require(before != after(event), "notes", "removal-repeated", detail)?;
+    let ids = ghost.ids_of(event.partition, Some(&event.stream));
+    let around = (event.version.saturating_sub(1)..=event.version + 1)
+        .filter_map(|it| ghost.events().get(ids.get(usize::try_from(it).ok()?)?));
+    require(around.map(|it| !after(it).is_trimmed()).is_sorted(), "trimmed", "not-a-prefix", detail)
 }
 
 /// Checks that the events `ids`, which are redacted in some file, were allowed to lose their content.

@@ -51,6 +51,8 @@ pub struct Note {
     pub effect: Effect,
     /// The affected events.
     pub targets: Vec<Position>,
+    /// The stored record, unless it is blank.
+    pub stored: Option<Seen>,
 }
 
 /// An event's erasure and trim state at one point in its bucket's log.
@@ -127,7 +129,7 @@ impl Removals {
 
     /// Adds a removal record that affects no events. Only a log repair may write such a record.
     pub fn add_blank(&mut self, bucket: u16, id: u128) {
-        let note = Note { id, effect: Effect::Restore, targets: Vec::new() };
+        let note = Note { id, effect: Effect::Restore, targets: Vec::new(), stored: None };
         self.notes.entry(bucket).or_default().push(note);
     }
 
@@ -272,6 +274,7 @@ pub fn parse(note: &Seen) -> Option<Note> {
                 id: note.id,
                 effect: Effect::Elapse { ms, grace_ms },
                 targets: Vec::new(),
+                stored: Some(note.clone()),
             });
         }
         (b"erased", _) => Effect::Erase,
@@ -287,5 +290,5 @@ pub fn parse(note: &Seen) -> Option<Note> {
         targets.push((partition, sequence));
     }
     let is_valid = !targets.is_empty() && targets.is_sorted_by(|one, other| one < other);
-    is_valid.then_some(Note { id: note.id, effect, targets })
+    is_valid.then(|| Note { id: note.id, effect, targets, stored: Some(note.clone()) })
 }

@@ -45,7 +45,8 @@ pub fn content_bytes(event: &Seen) -> u64 {
 
 /// Returns the latest wall-clock time that a majority of any bucket's voters can have reached, allowing for injected
 /// clock jumps.
-fn latest_time_ms(stage: &Stage) -> u64 {
+#[must_use]
+pub fn latest_time_ms(stage: &Stage) -> u64 {
     let (fleet, now_ms) = (&stage.fleet, now_ms());
     let mut jumps = vec![0; fleet.machines.len()];
     for scheduled in fleet.spec.nemesis.iter().filter(|it| it.at_ms <= now_ms) {

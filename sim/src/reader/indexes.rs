@@ -179,7 +179,20 @@ impl Segment {
         })
     }
 
+    /// The id time ranges must hold the time of each version 7 id once, and must begin and end at such times.
+    fn compare_id_times(&self) -> Compared {
+        let ids = self.events().map(|(_, it)| it.id).filter(|id| (id >> 76) % 16 == 7);
+        let times: BTreeSet<u64> = ids.filter_map(|id| u64::try_from(id >> 80).ok()).collect();
+        let ranges = (0..size(le::<4>(&self.footer, 304)))
+            .map(|nth| [308, 316].map(|at| le::<8>(&self.footer, at + 16 * nth)));
+        if !ranges.clone().all(|it| it.is_sorted() && it.iter().all(|end| times.contains(end))) {
+            return Err(format!("the id time ranges {:?} end at no id", Vec::from_iter(ranges)));
+        }
+        equal("id times", ranges.flat_map(|[first, last]| times.range(first..=last)), &times)
+    }
+
     fn compare(&self) -> Compared {
+        self.compare_id_times()?;
         let (index, first_index) = (&self.index, self.last_index + 1 - self.frames.len() as u64);
         let times =
             || self.frames.iter().filter(|it| !it.events.is_empty()).map(|it| it.append_time_ns);

@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering;
 use sierradb_io::{Mono, site};
 
 use super::indexes::{Indexes, report};
+use super::recompute;
 use super::retries::Retries;
 use crate::bucket::running::Bucket;
 use crate::index::file::page::Keys;
@@ -29,8 +30,8 @@ pub(super) async fn keep(indexes: &Indexes) {
 
 /// Selects the bucket's highest-priority filters that fit into `room` bytes. Unloads all other filters, then loads the
 /// selected ones.
-async fn fit(bucket: &Bucket, mut room: u64, retries: &mut Retries, now: Mono) {
-    let segment_set = &bucket.segment_set;
+async fn fit(bucket: &Bucket, max_bytes: u64, retries: &mut Retries, now: Mono) {
+    let (segment_set, mut room) = (&bucket.segment_set, max_bytes);
     let (mut missing, mut dropped) = (Vec::new(), Vec::new());
     let sealed = segment_set.read().sealed.clone();
     for keys in Keys::ALL {
@@ -51,6 +52,7 @@ async fn fit(bucket: &Bucket, mut room: u64, retries: &mut Retries, now: Mono) {
             dropped.iter().for_each(|(index, keys)| sealed.set_filter(index, *keys, None));
         });
     }
+    bucket.io.recompute(|_| recompute::sources(&segment_set.read().sealed, max_bytes));
     missing.retain(|(index, _)| retries.may_try(bucket.id, index.span(), now));
     for batch in missing.chunks(BATCH_FILTERS) {
         let mut read = Vec::new();

@@ -4,10 +4,12 @@ use std::collections::BTreeSet;
 
 use sierradb_io::Prng;
 use sierradb_protocol::command::ErasureCursor;
-use sierradb_protocol::reply::{Erasure, ErasurePage, TagPage};
+use sierradb_protocol::reply::{Erasure, ErasurePage, ListedEvent, TagPage};
 
 use super::client::{Client, Stream, require_reply};
 use super::writer::tag_of;
+use crate::history::Seen;
+use crate::oracle::removals::{Effect, Removals};
 use crate::violation::{Checked, require};
 use crate::workload::answer::unreadable;
 
@@ -29,6 +31,13 @@ impl Client<'_> {
                 return self.world.read_failed(None, &line);
             }
             require_reply(page.next != Some(cursor), "erased", &line, &reply)?;
+            let is_labelled = page
+                .events
+                .iter()
+                .all(|it| it.event_id.as_u128() != event.id || describes(it, event));
+            require(is_labelled || era != self.seat.stage.era(), "erased", "label", || {
+                format!("{line} got {reply:?}")
+            })?;
             found.extend(page.events.iter().map(|it| it.event_id.as_u128()));
             next = page.next;
         }
@@ -69,9 +78,7 @@ impl Client<'_> {
         for record in &records {
             let at = position(record);
             let is_same = match (&record.event, ghost.events_from(at.0, at.1).next()) {
-                (Some(listed), Some(stored)) => {
-                    listed.event_id.as_u128() == stored.id && listed.stream_id == stored.stream
-                }
+                (Some(listed), Some(stored)) => describes(listed, stored),
                 (None, Some(_)) => self.world.read_failed(None, "").is_ok(),
                 (_, None) => false,
             };
@@ -81,6 +88,7 @@ impl Client<'_> {
                 && ["", "ticket-17"].contains(&record.reason.as_str());
             require(is_right, "erased", "list", || format!("the list has {record:?}"))?;
         }
+        check_audit(&ghost.removals, &records)?;
         let listed: BTreeSet<_> = records.iter().map(position).collect();
         let window = ghost.removals.since(&floors);
         let events = self.app.streams.iter().flat_map(|it| it.stored(self.world));
@@ -89,4 +97,30 @@ impl Client<'_> {
             .find(|at| !listed.contains(at) && !window.allows(*at, |it| !it.is_erased));
         require(missing.is_none(), "erased", "list", || format!("the list lacks {missing:?}"))
     }
+}
+
+fn describes(listed: &ListedEvent, stored: &Seen) -> bool {
+    listed.event_id.as_u128() == stored.id
+        && listed.partition_key.as_u128() == stored.partition_key
+        && (&listed.stream_id, listed.stream_version) == (&stored.stream, stored.version)
+        && listed.event_name == stored.name
+}
+
+/// Checks that each of `records` has the time, the user and the reason of a tombstone, and that none is repeated.
+fn check_audit(removals: &Removals, records: &[Erasure]) -> Checked {
+    let mut left = Vec::new();
+    for note in removals.notes().filter(|it| it.effect == Effect::Erase) {
+        let Some(stored) = &note.stored else { continue };
+        left.extend(
+            note.targets.iter().map(|at| (*at, stored.timestamp_ns / 1_000_000, &*stored.metadata)),
+        );
+    }
+    records.iter().try_for_each(|record| {
+        let at = (record.partition_id.get(), record.partition_sequence);
+        let audit = format!("{}\n{}", record.user, record.reason);
+        let found = left.iter().position(|it| *it == (at, record.erased_at_ms, audit.as_bytes()));
+        require(found.map(|it| left.swap_remove(it)).is_some(), "erased", "audit", || {
+            format!("{record:?} is listed twice, or differs from its tombstone")
+        })
+    })
 }

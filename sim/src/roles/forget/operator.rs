@@ -11,7 +11,7 @@ use super::{Action, pick};
 use crate::disks::DIR;
 use crate::history::Seen;
 use crate::oracle::erased::{self, NOTICE};
-use crate::oracle::mandates::Mandate;
+use crate::oracle::mandates::{self, Mandate};
 use crate::oracle::removals::{EventState, Floors};
 use crate::oracle::retention::content_bytes;
 use crate::reader::segment_name;
@@ -23,6 +23,9 @@ use crate::workload::stage::{now_ms, sleep_ms};
 
 /// How long the operator waits for a compaction to begin.
 const COMPACTION_WAIT_MS: u64 = 3_500;
+
+/// An erasure that is faster than this cannot have had a timeout in its search for streams with the same id.
+const PROMPT_MS: u64 = 1_500;
 
 impl Client<'_> {
     /// Removes or restores events, and reads their stream through another connection right after the reply.
@@ -174,9 +177,21 @@ impl Client<'_> {
         }
         line += pick(draw, &["", " REASON ticket-17"]);
         self.app.files.borrow_mut().remember_names(self.seat);
+        let (sent_ms, healthy_ms) = (now_ms(), self.seat.healthy_since_ms());
         let Some(reply) = self.order(&line, mandate).await? else { return Ok(None) };
-        let Erased { erased, skipped, pending, unreadable: corrupt, other_streams, .. } =
-            Erased::read(&reply).map_err(unreadable(&reply))?;
+        let Erased {
+            erased,
+            skipped,
+            pending,
+            unreadable: corrupt,
+            other_streams,
+            unchecked_partitions,
+            ..
+        } = Erased::read(&reply).map_err(unreadable(&reply))?;
+        let may_miss = stream.is_some() && !self.was_undisturbed(sent_ms, healthy_ms);
+        require(unchecked_partitions == 0 || may_miss, "erased", "unchecked", || {
+            format!("{line} got {reply:?}")
+        })?;
         // `other_streams` must be 0, because this role uses each stream id with only one partition key.
         require_reply(
             other_streams == 0 && (corrupt == 0 || pending > 0),
@@ -210,6 +225,14 @@ impl Client<'_> {
             self.app.files.borrow_mut().purged(self.seat, &covered)?;
         }
         Ok(Some(pending))
+    }
+
+    /// Returns whether a single server has replied promptly, and within the healthy period that began at `healthy_ms`.
+    fn was_undisturbed(&self, sent_ms: u64, healthy_ms: Option<u64>) -> bool {
+        self.seat.fleet().machines.len() == 1
+            && mandates::is_intact(&self.seat.stage)
+            && healthy_ms.is_some_and(|it| self.seat.healthy_since_ms() == Some(it))
+            && now_ms() < sent_ms + PROMPT_MS
     }
 
     fn require_notice(&self, event: &Seen) -> Checked {

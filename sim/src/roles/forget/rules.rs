@@ -9,9 +9,11 @@ use sierradb_protocol::{ErrorCode, Value};
 
 use super::client::{Client, Stream, require_reply};
 use super::{DAY_MS, pick};
-use crate::oracle::mandates::Mandate;
-use crate::oracle::removals::RETAINED;
-use crate::violation::{Checked, Violation};
+use crate::history::Seen;
+use crate::oracle::mandates::{self, Mandate};
+use crate::oracle::removals::{Floors, RETAINED};
+use crate::oracle::retention::{content_bytes, latest_time_ms};
+use crate::violation::{Checked, Violation, require};
 use crate::workload::answer::unreadable;
 
 /// Whether a retention rule exists for each stream prefix. `None` means that an unanswered request may create or delete
@@ -118,11 +120,55 @@ impl<'a> Client<'a> {
     /// rule has to keep.
     async fn estimate(&mut self, rule: &RetentionRule) -> Checked {
         let line = format!("{} DRYRUN", set_line(rule));
+        let (floors, streams) = (self.world.acknowledged_removals(), self.streams_of(rule));
+        let before: Vec<_> = streams.iter().flat_map(|it| it.committed(self.world)).collect();
         let Some(reply) = self.ask(&line).await? else { return Ok(()) };
         let estimate = RetentionEstimate::read(&reply).map_err(unreadable(&reply))?;
         let lens = self.streams_of(rule).into_iter().map(|it| it.stored(self.world).len() as u64);
         let most: u64 = lens.map(|len| len.saturating_sub(rule.count.unwrap_or(0))).sum();
-        require_reply(estimate.events <= most, "retention", &line, &reply)
+        require_reply(estimate.events <= most, "retention", &line, &reply)?;
+        let after: Vec<_> = streams.iter().flat_map(|it| it.stored(self.world)).collect();
+        if !mandates::is_intact(&self.seat.stage) || self.may_have_changed(&after, &floors) {
+            return Ok(());
+        }
+        let least = self.excess(rule, &before, 0);
+        let most = self.excess(rule, &after, latest_time_ms(&self.seat.stage));
+        let is_right = (least.0..=most.0).contains(&estimate.events)
+            && (least.1..=most.1).contains(&estimate.bytes);
+        require(is_right, "retention", "estimate", || {
+            format!("{line} got {reply:?}, but the log gives {least:?} to {most:?}")
+        })
+    }
+
+    /// Returns whether a removal record after `floors` erases, trims or restores one of `events`.
+    fn may_have_changed(&self, events: &[Seen], floors: &Floors) -> bool {
+        let ghost = self.world.ghost.borrow();
+        events.iter().map(Seen::position).any(|at| {
+            let last = ghost.removals.state(at, u64::MAX);
+            ghost
+                .removals
+                .since(floors)
+                .allows(at, |it| (it.is_erased, it.trimmed_by) != (last.is_erased, last.trimmed_by))
+        })
+    }
+
+    /// Returns the number and the size of the visible `events` that exceed the only limit of `rule` at `time_ms`.
+    fn excess(&self, rule: &RetentionRule, events: &[Seen], time_ms: u64) -> (u64, u64) {
+        let ghost = self.world.ghost.borrow();
+        let state = |it: &Seen| ghost.removals.state(it.position(), u64::MAX);
+        let size = |it: &Seen| if state(it).is_erased { 0 } else { content_bytes(it) };
+        let visible = events.iter().filter(|it| !state(it).is_trimmed());
+        let expired = visible.clone().filter(|event| {
+            let rest = visible
+                .clone()
+                .filter(|it| it.partition == event.partition && it.sequence >= event.sequence);
+            let count = rest.clone().filter(|it| it.stream == event.stream).count() as u64;
+            let appended_ms = ghost.timeline().time_of(event.id).unwrap_or(0) / 1_000_000;
+            rule.count.is_some_and(|most| count > most)
+                || rule.bytes.is_some_and(|most| rest.map(size).sum::<u64>() > most)
+                || rule.age_ms.is_some_and(|ms| appended_ms + ms <= time_ms)
+        });
+        expired.fold((0, 0), |(count, bytes), it| (count + 1, bytes + size(it)))
     }
 
     pub(super) async fn list_rules(&mut self) -> Result<Option<Vec<ListedRule>>, Violation> {
