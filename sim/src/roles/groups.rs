@@ -54,7 +54,7 @@ pub enum Action {
     Client(u8),
     /// An extra worker reads a batch from the machine with this number, and never acknowledges the batch.
     Visit(u8),
-    /// An extra worker creates the group `FROM LATEST` through the machine with this number, during appends.
+    /// An extra worker creates the group `FROM LATEST` through the machine with this number, during an append.
     CreateLatest(u8),
     /// Waits for the faults to end, then processes batches until every event is done or parked.
     Drain,
@@ -73,21 +73,24 @@ pub(super) fn draw(draw: &mut Prng, spec: &mut RunSpec) -> Vec<Script<Step>> {
     }
     let mut scripts: Vec<_> =
         (0..actors).map(|_| script(draw, faults_ms, std::mem::take(&mut visits))).collect();
-    if spec.settings.nodes > 2 && spec.settings.buckets > 1 && draw.chance(1, 2) {
+    if spec.settings.nodes > 2 && spec.settings.buckets > 1 && draw.chance(2, 3) {
         scripts.push(create_during_stall(draw, spec));
     }
     scripts
 }
 
-/// Stalls the buckets of one node, too briefly to move their leadership. Returns a script that creates a group meanwhile.
+/// Makes one node lead the buckets, and then stalls their files. Returns a script that creates a group meanwhile.
 /// Bucket 0 keeps working, because it stores the definitions of groups.
 fn create_during_stall(draw: &mut Prng, spec: &mut RunSpec) -> Script<Step> {
     let nodes = spec.settings.nodes;
     let node = u8::try_from(draw.below(nodes.into())).unwrap_or(0);
     let at_ms = draw.between(4_000, 10_000);
-    let stalls =
-        (1..spec.settings.buckets).map(|bucket| Act::StallBucket { node, bucket, for_ms: 900 });
-    spec.nemesis.extend(stalls.map(|act| Scheduled { at_ms, act }));
+    for bucket in 1..spec.settings.buckets {
+        spec.nemesis.extend([
+            Scheduled { at_ms: at_ms - 1_000, act: Act::HandOver { node, bucket } },
+            Scheduled { at_ms, act: Act::StallBucket { node, bucket, for_ms: 1_000 } },
+        ]);
+    }
     let create = (at_ms, Action::CreateLatest((node + 1) % nodes));
     seeded(draw, vec![create, (spec.settings.faults_ms, Action::Drain)])
 }

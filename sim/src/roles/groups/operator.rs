@@ -1,6 +1,6 @@
 //! The operator appends events, inspects the group, retries its parked streams, and moves the leadership of buckets.
 
-use futures_util::future::{try_join, try_join_all};
+use futures_util::future::try_join;
 use sierradb_io::Prng;
 use sierradb_protocol::reply::{GroupInfo, ParkedStream};
 use sierradb_protocol::{ErrorCode, Value};
@@ -36,37 +36,35 @@ impl Client<'_> {
         }
     }
 
-    /// Creates the group `FROM LATEST` and reads from it, while appends to several keys may still be in flight.
+    /// Creates the group `FROM LATEST` and reads from it, while an append outside bucket 0 may still be in flight.
     pub(super) async fn create_latest(&mut self, draw: &mut Prng) -> Checked {
-        let (seat, seed) = (self.seat, draw.next_u64());
-        let appends = (0..4).map(async |key| match seat.connect_any(&mut Prng::new(seed)).await {
-            Some(mut link) => seat.append(&mut link, key, 0).await,
-            None => Ok(None),
-        });
+        let (seat, world) = (self.seat, &self.seat.stage.world);
+        let partition_of = |key| world.places.home_at(key).partition;
+        let key = (0..8).find(|it| partition_of(*it) % world.buckets != 0).unwrap_or(0);
+        let Some(mut link) = seat.connect_any(draw).await else { return Ok(()) };
         let create = async {
-            sleep_ms(200).await;
-            self.read_ends().await?;
+            sleep_ms(100).await;
+            self.read_end(partition_of(key)).await?;
             self.group.define(draw, true);
             if self.prepare(draw).await? {
                 self.read("").await?;
             }
             Ok(())
         };
-        try_join(try_join_all(appends), create).await.map(drop)
+        try_join(seat.append(&mut link, key, 0), create).await.map(drop)
     }
 
-    /// Reads the end of each partition, which the model then knows to be committed.
-    async fn read_ends(&mut self) -> Checked {
-        let (stage, floors) = (&self.seat.stage, self.seat.floors());
-        let (era, Some(link)) = (stage.era(), &mut self.link) else { return Ok(()) };
-        for (partition, floor) in (0..).zip(floors) {
-            if let Some(Value::Integer(last)) = link.ask_line(&format!("EPSEQ {partition}")).await
-                && stage.era() == era
-            {
-                stage.world.partition_ends(partition, last.unsigned_abs() + 1, floor)?;
+    /// Reads the end of a partition, which the model then knows to be committed.
+    async fn read_end(&mut self, partition: u16) -> Checked {
+        let stage = &self.seat.stage;
+        let (era, floor) = (stage.era(), stage.world.ledger.borrow().sequence_floor(partition));
+        let Some(link) = &mut self.link else { return Ok(()) };
+        match link.ask_line(&format!("EPSEQ {partition}")).await {
+            Some(Value::Integer(last)) if stage.era() == era => {
+                stage.world.partition_ends(partition, last.unsigned_abs() + 1, floor)
             }
+            _ => Ok(()),
         }
-        Ok(())
     }
 
     pub(super) async fn parked(&mut self) -> Result<Option<Vec<ParkedStream>>, Violation> {
