@@ -43,6 +43,10 @@ fn cancel_after(polls: u32, extra: &str) -> bool {
         }
         drop(start);
         sleep_ms(5_000).await;
+        // The tasks of a running cluster node keep the directory locked until the process ends.
+        if !extra.is_empty() && host.open_handles() > 0 {
+            return false;
+        }
         let history = host.take_history();
         let unlock = history
             .iter()
