@@ -12,7 +12,7 @@ use sim::workload::stage::sleep_ms;
 fn config(extra: &str) -> Config {
     let text = format!(
         "dir = '/data'\nnetwork.client_address = '127.0.0.1:9090'\nbucket.count = 1\npartition.count = 1\n\
-         segment.size_bytes = 131072\nauth.password = 'secret'\nnetwork.cluster_address = '/ip4/127.0.0.1/tcp/7890'\n{extra}"
+         segment.size_bytes = 131072\nnetwork.cluster_address = '/ip4/127.0.0.1/tcp/7890'\n{extra}"
     );
     let file = Some(ConfigFile { name: "test.toml".to_owned(), text });
     let loaded = config::load(&Sources { file, ..Sources::default() }).expect("it is valid");
@@ -28,7 +28,7 @@ fn config(extra: &str) -> Config {
 fn cancel_after(polls: u32, extra: &str) -> bool {
     let latency = Some(Latency { base_us: 1_000, per_mib_us: 0, tail_us: 0 });
     run_with(1, SimConfig { latency, ..SimConfig::default() }, async |host| {
-        host.make_dir("/data");
+        host.put_file("/data/users.acl", b"user default on >secret ~* +@all\n");
         let (mut start, mut left) = (Box::pin(Server::start(host.boot(), config(extra))), polls);
         let started = poll_fn(|context| {
             left -= 1;
