@@ -351,7 +351,7 @@ impl<'a> Run<'a> {
             // Open and verify again: the writes of the first recovery must not change the result of the second.
             if attempt + 1 < LAST_OPENS && self.spec.trouble == Trouble::Crashes {
                 fallbacks::indexed(&self.world.host)?;
-                fallbacks::saved(&self.world.host)?;
+                fallbacks::saved(&self.world.host, &fallbacks::active_segments(&self.world.host))?;
                 let marks = self.world.host.marks();
                 let io = watch.listen(&self.world.host.boot());
                 if let Some(db) = self.open(io, &Watch::default()).await? {

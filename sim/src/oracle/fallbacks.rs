@@ -108,15 +108,22 @@ pub fn indexed(host: &SimHost) -> Checked {
         .try_for_each(|path| require_file(host, &path, 0))
 }
 
-/// Checks a healthy store that was idle and has been closed.
+/// Returns the last segment of each bucket, if it begins with an event.
+#[must_use]
+pub fn active_segments(host: &SimHost) -> Vec<PathBuf> {
+    let has_events = |path: &PathBuf| is_nonzero(host, path, HEADER_BYTES + EVENT_COUNT_OFFSET);
+    logs(host, 0).into_iter().filter_map(|mut log| log.pop()).filter(has_events).collect()
+}
+
+/// Checks a healthy store that was idle and has been closed. `idle` has the [`active_segments`] from that idle time. A
+/// cluster that stops can begin another segment with a note that is never committed, and so has no checkpoint.
 ///
 /// # Errors
 /// Fails if the next startup would have to scan an active segment that begins with an event, or if a merge has
 /// left a file behind.
-pub fn saved(host: &SimHost) -> Checked {
+pub fn saved(host: &SimHost, idle: &[PathBuf]) -> Checked {
     require_tidy_runs(host)?;
-    let has_events = |path: &&PathBuf| is_nonzero(host, path, HEADER_BYTES + EVENT_COUNT_OFFSET);
-    logs(host, 0).iter().filter_map(|log| log.last()).filter(has_events).try_for_each(|active| {
+    active_segments(host).iter().filter(|it| idle.contains(it)).try_for_each(|active| {
         require_file(host, &active.with_extension("ckp"), FIRST_DELTA_OFFSET)?;
         require_file(host, &active.with_file_name("unsealed.sdx"), 0)
     })

@@ -49,7 +49,8 @@ const FIXED_MEMBERS: [(u64, &str); 1] =
 
 /// Regression seeds for the full-server simulation (`Lane::Everything`). These failures are kept as seeds because
 /// shrinking them into repro files takes too long.
-const FIXED_SERVERS: [(u64, &str); 8] = [
+const FIXED_SERVERS: [(u64, &str); 9] = [
+    (0x224, "an oracle expected a checkpoint of a note that a stopping cluster had not committed"),
     (0xa4_d459, "a power loss undid an erasure in a backup whose directories cannot be synced"),
     (0x785, "a node that was stopped during its first start wrote files after releasing its lock"),
     (0x552, "the lag of a group left out events that a follower had already served"),

@@ -305,6 +305,8 @@ impl Course<'_> {
             }
             self.step(sim, nodes)?;
         }
+        let idle: Vec<_> =
+            nodes.iter().flat_map(|it| fallbacks::active_segments(&it.host)).collect();
         self.stop(sim, nodes)?;
         for node in nodes {
             syncs::check(&node.host)?;
@@ -313,11 +315,11 @@ impl Course<'_> {
         if self.spec.settings.trouble != Trouble::Crashes {
             return Ok(()); // a failed save is not repeated until the log grows
         }
-        self.check_members(fallbacks::saved)
+        self.check_members(|host| fallbacks::saved(host, &idle))
     }
 
     /// Checks the disk of each cluster member, unless faults may have destroyed data.
-    fn check_members(&self, check: fn(&SimHost) -> Checked) -> Checked {
+    fn check_members(&self, check: impl Fn(&SimHost) -> Checked) -> Checked {
         let Stage { fleet, world, .. } = &*self.stage;
         let members = fleet.with_standing(Standing::Member).into_iter();
         members.filter(|_| world.is_whole()).try_for_each(|it| check(&fleet.machine(it).host))
