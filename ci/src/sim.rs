@@ -34,7 +34,11 @@ pub(crate) fn run(root: &Path, seeds: &Seeds) -> Result<(), Failure> {
 }
 
 /// Checks that every deliberate bug is caught within its seed budget. A surviving bug indicates a missing check.
+/// A full run first replays the corpus, because only this build can check that its deliberate bugs still fail.
 pub(crate) fn mutants(root: &Path, mutants: &Mutants) -> Result<(), Failure> {
+    if mutants.only.is_empty() {
+        shell::step(root, "cargo", &with_bugs("corpus"))?;
+    }
     let only = mutants.only.iter().flat_map(|name| ["--only", name.as_str()]);
     let write = mutants.write.then_some("--write");
     cargo(root, &mutant_command(&only.chain(write).collect::<Vec<_>>()))
@@ -45,11 +49,16 @@ pub(crate) fn run_command(options: &[&str]) -> Vec<String> {
     command(&["run", "--release", "--package", "sim", "--", "run"], options)
 }
 
-/// Returns the `cargo` arguments for `sim mutants`. A separate target directory keeps the deliberate bugs out of other
-/// builds.
+/// Returns the `cargo` arguments for `sim mutants`.
 pub(crate) fn mutant_command(options: &[&str]) -> Vec<String> {
+    command(&with_bugs("mutants"), options)
+}
+
+/// Returns the `cargo` arguments that run a simulator with deliberate bugs. A separate target directory keeps them out
+/// of other builds.
+fn with_bugs(subcommand: &str) -> Vec<&str> {
     let build = ["run", "--release", "--package", "sim", "--features", "mutants"];
-    command(&[&build[..], &["--target-dir", "target/mutants", "--", "mutants"]].concat(), options)
+    [&build[..], &["--target-dir", "target/mutants", "--", subcommand]].concat()
 }
 
 /// Concatenates `start`, a `--jobs` flag and `options`. Uses one job per core, because each seed runs on one thread.
