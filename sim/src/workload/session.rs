@@ -19,6 +19,7 @@ use super::stage::{Phase, Stage, now_ms, now_us, sleep_ms, within_ms};
 use super::tour::{EventTour, StreamTour};
 use super::wire::{Broken, Wire};
 use crate::history::Failure;
+use crate::lane::everything::fleet::Launch;
 use crate::net::WorldNet;
 use crate::oracle::ledger::OpId;
 use crate::roles::table;
@@ -444,7 +445,8 @@ impl Session {
             // Reconnect and retry, because without a leader the server cannot determine the subscription's start
             // position.
             Value::Error { code: ErrorCode::ClusterDown, .. }
-                if self.stage.fleet.machines.len() > 1 =>
+                if self.stage.fleet.machines.len() > 1
+                    || self.stage.fleet.machine(0).launch.get() != Launch::Single =>
             {
                 self.hang_up("op.hang_up");
                 Ok(())

@@ -254,7 +254,8 @@ impl Client<'_> {
         Ok((events, Value::Array(rows.to_vec())))
     }
 
-    /// Returns the result of [`Self::scanned`], cut to the reply's length if bit rot may have ended the page early.
+    /// Returns the result of [`Self::scanned`], cut to the reply's length if the page may have ended early: at bit
+    /// rot, or because a node with a slow disk has run out of time for a forwarded read.
     fn page(
         &self,
         source: &Source,
@@ -264,8 +265,10 @@ impl Client<'_> {
         has_more: bool,
     ) -> (Vec<u64>, bool) {
         let (mut positions, is_cut) = self.scanned(source, scan, end);
-        let has_rot = self.seat.fleet().machines.iter().any(|it| it.has_rot.get());
-        if has_rot && has_more && (1..positions.len()).contains(&len) {
+        let mut machines = self.seat.fleet().machines.iter();
+        let may_end_early =
+            machines.any(|it| it.has_rot.get() || it.host.mark_hits("read.cut_by_time") > 0);
+        if may_end_early && has_more && (1..positions.len()).contains(&len) {
             positions.truncate(len);
             return (positions, true);
         }
