@@ -49,7 +49,10 @@ const FIXED_MEMBERS: [(u64, &str); 1] =
 
 /// Regression seeds for the full-server simulation (`Lane::Everything`). These failures are kept as seeds because
 /// shrinking them into repro files takes too long.
-const FIXED_SERVERS: [(u64, &str); 9] = [
+const FIXED_SERVERS: [(u64, &str); 12] = [
+    (0xfd_8d33, "repair overlooked a missing segment before one with an unreadable header"),
+    (0xfd_8d1e, "an oracle did not expect a slow disk to shorten a forwarded scan"),
+    (0xfd_8d06, "an oracle did not expect a cluster of one node to lack a leader"),
     (0x224, "an oracle expected a checkpoint of a note that a stopping cluster had not committed"),
     (0xa4_d459, "a power loss undid an erasure in a backup whose directories cannot be synced"),
     (0x785, "a node that was stopped during its first start wrote files after releasing its lock"),

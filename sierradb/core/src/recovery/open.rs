@@ -109,7 +109,7 @@ pub(crate) struct Recovered {
 /// The additional recovered state that Raft needs.
 pub(crate) struct RecoveredReplica {
     pub(crate) tail: Tail,
-    /// The file positions of selected log entries, including the first entry of each unsealed segment.
+    /// The file positions of selected committed entries, including the first one of each unsealed segment.
     pub(crate) marks: Vec<Mark>,
     pub(crate) start: LogStart,
     /// The membership in effect at the last known commit index.

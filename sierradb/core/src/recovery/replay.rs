@@ -280,7 +280,7 @@ impl<'a> Replay<'a> {
         match verdict {
             Verdict::CleanEnd if later.first().is_some_and(|next| next.header.is_ok()) => Ok(true),
             Verdict::CleanEnd => {
-                self.clear_successors(end, later).await?;
+                self.clear_successors(candidate.number, end, later).await?;
                 Ok(false)
             }
             Verdict::Torn => {
@@ -300,9 +300,10 @@ impl<'a> Replay<'a> {
     }
 
     /// Truncates the remains of a torn first batch in the preallocated files after the end of the log. These files must
-    /// be all zeros before they are used.
+    /// be all zeros before they are used. The log ends in the segment `last`.
     async fn clear_successors(
         &mut self,
+        last: u64,
         end: LogEnd,
         later: &[FoundSegment],
     ) -> Result<(), OpenError> {
@@ -315,7 +316,14 @@ impl<'a> Replay<'a> {
                 Verdict::CleanEnd => {}
                 Verdict::Torn => self.cut(candidate, 0..nonzero_end).await?,
                 Verdict::CorruptMiddle { .. } | Verdict::CorruptTail => {
-                    self.damaged(candidate.number, 0, "the segment header is corrupt");
+                    // `repair` begins at the reported segment, so it would leave an earlier gap in the files.
+                    let is_missing = |number: &u64| all.iter().all(|it| it.number != *number);
+                    match (last + 1..candidate.number).find(is_missing) {
+                        Some(number) if self.tail.is_none() => {
+                            self.damaged(number, 0, "the segment file is missing");
+                        }
+                        _ => self.damaged(candidate.number, 0, "the segment header is corrupt"),
+                    }
                     return Ok(());
                 }
             }

@@ -167,8 +167,7 @@ impl<'a> Case<'a> {
                 None => frames.last().map(|last| (last.end(), last.index))?,
             };
             if self.is_zero_from(segment, offset) && self.later(segment) == Later::CorruptHeader {
-                let next = self.segments().into_iter().find(|it| *it > segment)?;
-                return Some(Stop { segment: next, offset: 0, last_index });
+                return Some(Stop { segment: segment + 1, offset: 0, last_index });
             }
             return Some(Stop { segment, offset, last_index });
         }
