@@ -43,7 +43,7 @@ pub use coordinator::Coordinator;
 pub use membership::access::{Access, AccessSource, Anonymous, PeerAccess, SharedUsers};
 pub use membership::bootstrap::JoinError;
 pub use membership::features::EnableError;
-pub use membership::key_rule::with_brace_keys;
+pub use membership::key_rule::with_key_rule;
 pub use membership::overview::{BucketView, NodeView};
 pub use membership::placement::{Move, Placement, PlacementNode, moves, place, score};
 pub use membership::rebalance::{Holders, rebalance};

@@ -340,16 +340,22 @@ impl OpenNode {
             _ if mutant!(self.io, joiner_keeps_own_rule) => return Ok(()),
             Beginning::Alone { .. } | Beginning::Joining(_) => {}
         }
-        let has_brace_keys = self.database.features().contains(Feature::BraceKeys);
-        if has_brace_keys == self.charter.has_brace_keys() {
+        let [own, wanted] =
+            [self.database.key_rule(), self.charter.key_rule()].map(Feature::of_key_rule);
+        let is_founder = matches!(self.options.beginning, Beginning::Together { .. });
+        if own == wanted
+            || wanted == Some(Feature::SingleKey)
+                && !is_founder
+                && mutant!(self.io, joiner_uses_whole_names)
+        {
             return Ok(());
         }
-        // The cluster's rule can be adopted only by an empty directory, or by a member that lost `BraceKeys` when its
+        // The cluster's rule can be adopted only by an empty directory, or by a member that lost the rule when its
         // manifest was rebuilt.
-        if has_brace_keys || !is_formed && self.has_entries() {
+        if own.is_some() || !is_formed && self.has_entries() {
             return Err(JoinError::OtherKeyRule { dir }.into());
         }
-        Ok(self.database.require_features(Feature::BraceKeys.into()).await?)
+        Ok(self.database.require_features(wanted.map(Into::into).unwrap_or_default()).await?)
     }
 
     /// Advances the order clock past every append time that `EALL ... ORDERED` may have covered while the database ran

@@ -5,6 +5,7 @@
 use uuid::Uuid;
 
 use crate::id::parse_uuid;
+use crate::key::KeyRule;
 use crate::keyword::upper_key;
 use crate::limits::KEYWORD_MAX_BYTES;
 use crate::parse_error::ParseError;
@@ -18,6 +19,8 @@ pub struct Args<'a> {
     command: &'static str,
     subcommand: Option<&'static str>,
     words: RequestWords<'a>,
+    /// The rule that turns the name after `KEY` into a partition key.
+    pub(crate) key_rule: KeyRule,
 }
 
 /// An upper-case copy of an argument, stored on the stack. It is empty if the argument is too long to be a keyword.
@@ -30,7 +33,7 @@ pub struct Upper {
 impl<'a> Args<'a> {
     /// Creates a cursor at the start of `words`. `command` is the name used in error messages.
     pub fn new(command: &'static str, words: RequestWords<'a>) -> Self {
-        Self { command, subcommand: None, words }
+        Self { command, subcommand: None, words, key_rule: KeyRule::WholeName }
     }
 
     /// Sets the subcommand name to use in subsequent error messages.

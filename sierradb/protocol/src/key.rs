@@ -35,6 +35,8 @@ pub enum KeyRule {
     /// The partition key is derived from the text between the first `{` and the next `}` of the stream id. If that text
     /// is missing or empty, the whole stream id is used.
     Braces,
+    /// All streams share one partition key, which is derived from the empty text.
+    Single,
 }
 
 impl KeyRule {
@@ -43,12 +45,13 @@ impl KeyRule {
         match self {
             Self::WholeName => "whole-name",
             Self::Braces => "braces",
+            Self::Single => "single",
         }
     }
 
-    /// Parses the name of a key rule: `whole-name` or `braces`.
+    /// Parses the name of a key rule: `whole-name`, `braces` or `single`.
     pub fn named(name: &str) -> Option<Self> {
-        [Self::WholeName, Self::Braces].into_iter().find(|rule| rule.name() == name)
+        [Self::WholeName, Self::Braces, Self::Single].into_iter().find(|rule| rule.name() == name)
     }
 
     /// Returns the part of `name` from which the key is derived.
@@ -60,6 +63,7 @@ impl KeyRule {
         match self {
             Self::WholeName => name,
             Self::Braces => in_braces().unwrap_or(name),
+            Self::Single => &[],
         }
     }
 
@@ -68,10 +72,12 @@ impl KeyRule {
         default_partition_key(self.text(name))
     }
 
-    /// Shortens a named key to the part from which the UUID is derived. A UUID key is returned unchanged.
+    /// Shortens a named key to the part from which the UUID is derived, or returns the UUID if that part is empty. A
+    /// UUID key is returned unchanged.
     pub fn resolve(self, key: &Key) -> Key {
         let Key::Name(name) = key else { return key.clone() };
         let text = bytes::Bytes::copy_from_slice(self.text(name.as_bytes()));
-        Key::Name(StreamId::from_bytes(text).unwrap_or_else(|_| name.detached()))
+        StreamId::from_bytes(text)
+            .map_or_else(|_| Key::Uuid(self.key_of(name.as_bytes())), Key::Name)
     }
 }

@@ -163,6 +163,10 @@ pub enum ParseError {
     InvalidKeyName { word: Quoted },
     #[error("a write has one key: give KEY or PARTITION_KEY only once")]
     SecondKey,
+    #[error("{option} must come before the first CHECK and the first EVENT")]
+    LateWriteOption { option: &'static str },
+    #[error("'*' is not a write id: EWRITTEN finds only writes that were sent with an id")]
+    NoWriteId,
     #[error("invalid write id {word}: expected 1 to {WRITE_ID_MAX_BYTES} bytes, or * for none")]
     InvalidWriteId { word: Quoted },
     #[error(
@@ -300,6 +304,8 @@ impl ParseError {
             | Self::InvalidKeyFrom { .. }
             | Self::InvalidKeyName { .. }
             | Self::SecondKey
+            | Self::LateWriteOption { .. }
+            | Self::NoWriteId
             | Self::InvalidWriteId { .. }
             | Self::InvalidGroupName { .. }
             | Self::InvalidConsumerName { .. }

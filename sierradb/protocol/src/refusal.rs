@@ -104,11 +104,25 @@ pub enum Refusal {
     #[error("sequence {from} is beyond the end of partition {partition}")]
     BeyondEnd { partition: PartitionId, from: u64 },
     #[error(
-        "streams {first} and {second} have different keys, but a write has only one: write to them separately. An existing stream cannot change its key, so give the write a KEY only if all of its streams are new or were created with that key"
+        "streams {first} and {second} have different keys, but a write has only one: write to them separately. An existing stream cannot change its key, so give the write a KEY only if all of its streams are new or were created with that key. In a database created with --key-rule single, a write can span any streams"
     )]
     DifferentKeys { first: Quoted, second: Quoted },
     #[error("stream {stream_id} belongs to key {expected}, not {got}")]
     ForeignKey { stream_id: Quoted, expected: Uuid, got: Uuid },
+    #[error(
+        "stream {stream_id} exists under its default key, so this write's key would address a second stream with that id. An existing stream cannot change its key: write to it separately, or use a database created with --key-rule single"
+    )]
+    SecondStream { stream_id: Quoted },
+    #[error(
+        "a CHECK searches only the events of the write's key, and this strict write names none: give the same KEY to all writes that the CHECK must see"
+    )]
+    CheckWithoutKey,
+    #[error("the streams of this strict write could not be looked up in time; send it again")]
+    SlowLookup,
+    #[error(
+        "a write id is unique only within its key: give EWRITTEN the KEY or PARTITION_KEY of the write, or KEY with its first stream if it had none"
+    )]
+    WriteKeyMissing,
     #[error(
         "the leader of bucket {bucket} runs a release without conditions; upgrade all nodes first"
     )]
@@ -368,6 +382,9 @@ impl Refusal {
             | Self::BeyondEnd { .. }
             | Self::DifferentKeys { .. }
             | Self::ForeignKey { .. }
+            | Self::SecondStream { .. }
+            | Self::CheckWithoutKey
+            | Self::WriteKeyMissing
             | Self::OldLeader { .. }
             | Self::GroupExists { .. }
             | Self::GroupDiffers { .. }
@@ -413,7 +430,8 @@ impl Refusal {
             | Self::TooManyParked { .. }
             | Self::FeatureUnconfirmed { .. }
             | Self::OrderUnsettled { .. }
-            | Self::ShuttingDown => ErrorCode::TryAgain,
+            | Self::ShuttingDown
+            | Self::SlowLookup => ErrorCode::TryAgain,
             Self::PartitionUnavailable | Self::NoGroupLeader { .. } | Self::ChangeUnconfirmed => {
                 ErrorCode::ClusterDown
             }

@@ -336,6 +336,7 @@ async fn open_store(
     port: &ClientPort,
     users: &Arc<Users>,
 ) -> Result<(Store, String), StartError> {
+    key_rule::adopt_single(io, config).await?;
     let (store, peer_id) = match member::start(io, config, port).await? {
         Some((node, peer_id)) => (node.into(), peer_id),
         None => open(io, config).await?,

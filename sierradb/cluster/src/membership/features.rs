@@ -95,8 +95,8 @@ impl Node {
             expected =
                 notes.last().map_or(expected, |it| ExpectedVersion::Exact(it.stream_version));
         }
-        // `BraceKeys` needs no request to the other nodes, because each member enables it at startup.
-        if feature != Feature::BraceKeys {
+        // A key rule needs no request to the other nodes, because each member enables it at startup.
+        if !feature.is_key_rule() {
             shared.enable_everywhere(feature).await?;
             shared.io.chaos(site!("feature.confirmed")).await;
         }
@@ -174,8 +174,10 @@ impl Shared {
     /// # Errors
     /// Fails with the reason why this node cannot work with the peer.
     pub(crate) async fn share_features(&self, greeting: &Greeting) -> Result<(), &'static str> {
-        // Skip `BraceKeys`, because a node's partition key rule never changes while it runs.
-        let names = greeting.enabled().filter(|name| *name != Feature::BraceKeys.name());
+        // Skip key rules, because a node's partition key rule never changes while it runs.
+        let names = greeting
+            .enabled()
+            .filter(|name| !Feature::named(name).is_some_and(Feature::is_key_rule));
         let features = Features::named(names).ok();
         let features = features.filter(|_| self.is_supported_by(greeting));
         let is_stored = self.store_features(features.ok_or(FEATURE_UNSUPPORTED)?).await;
@@ -183,6 +185,9 @@ impl Shared {
     }
 
     async fn store_features(&self, features: Features) -> bool {
+        if features.contains(Feature::SingleKey) && mutant!(self.io, joiner_uses_whole_names) {
+            return true;
+        }
         if features.contains(Feature::BraceKeys) && mutant!(self.io, joiner_keeps_own_rule) {
             return true;
         }

@@ -1,48 +1,49 @@
 //! Records a cluster's key rule (how partition keys are derived from stream ids), which is fixed when the cluster is
 //! created.
 //!
-//! The id of a cluster with the rule `braces` begins with a fixed prefix. Every welcome message, greeting and `cluster`
+//! The id of a cluster with `braces` or `single` begins with a fixed prefix. Every welcome message, greeting and `cluster`
 //! file carries that id. So a node knows the rule as soon as it is a member, even if it has no peer to ask and its
 //! manifest was rebuilt.
 //!
 //! A backup contains only the logs. The founding nodes therefore also record the rule in the log of bucket 0 before
 //! they first serve clients.
 
-use sierradb::{Database, Feature};
+use sierradb::{Database, Feature, KeyRule};
 use uuid::Uuid;
 
 use super::table::Charter;
 use crate::limits::{LEADER_WAIT, WAITING_TOLD};
 use crate::node::Node;
 
-/// The prefix that marks the id of a cluster with the key rule `braces`. Other cluster ids are random or hashes, so
-/// they have this prefix with a probability of 2^-48.
-const BRACES_MARK: &[u8; 6] = b"braces";
+/// The prefixes that mark the key rule in the id of a cluster. Other cluster ids are random or hashes, so they have a
+/// given prefix with a probability of 2^-48.
+const MARKS: [(KeyRule, &[u8; 6]); 2] =
+    [(KeyRule::Braces, b"braces"), (KeyRule::Single, b"single")];
 
-/// Returns the cluster id `id` with its first bytes replaced by the marker of the key rule `braces`.
-pub fn with_brace_keys(id: u128) -> u128 {
+/// Returns the cluster id `id` with its first bytes replaced by the marker of `rule`. The default rule has no marker.
+pub fn with_key_rule(id: u128, rule: KeyRule) -> u128 {
+    let Some((_, mark)) = MARKS.into_iter().find(|it| it.0 == rule) else { return id };
     let mut bytes = id.to_be_bytes();
-    bytes.iter_mut().zip(BRACES_MARK).for_each(|(byte, mark)| *byte = *mark);
+    bytes.iter_mut().zip(mark).for_each(|(byte, mark)| *byte = *mark);
     u128::from_be_bytes(bytes)
 }
 
 impl Charter {
-    /// Whether the cluster has the key rule `braces`.
-    pub(crate) fn has_brace_keys(&self) -> bool {
-        self.cluster.as_bytes().starts_with(BRACES_MARK)
+    /// Returns the cluster's key rule.
+    pub(crate) fn key_rule(&self) -> KeyRule {
+        let marked = MARKS.into_iter().find(|it| self.cluster.as_bytes().starts_with(it.1));
+        marked.map_or(KeyRule::WholeName, |(rule, _)| rule)
     }
 
     /// Adopts the key rule of `database`, for a cluster that is being created from that database.
     pub(crate) fn take_key_rule(&mut self, database: &Database) {
-        if database.features().contains(Feature::BraceKeys) {
-            self.cluster = Uuid::from_u128(with_brace_keys(self.cluster.as_u128()));
-        }
+        self.cluster = Uuid::from_u128(with_key_rule(self.cluster.as_u128(), database.key_rule()));
     }
 }
 
 impl Node {
     /// Makes sure that the log records the partition key rule. Call this before the node serves clients, and before
-    /// [`Node::access_checked`]. In a new cluster with the rule `braces`, it waits until bucket 0 has stored that
+    /// [`Node::access_checked`]. In a new cluster with `braces` or `single`, it waits until bucket 0 has stored that
     /// record.
     pub async fn record_key_rule(&self) {
         let shared = &self.shared;
@@ -51,11 +52,12 @@ impl Node {
             true => shared.database.stats().buckets.iter().all(|bucket| bucket.events == 0),
             false => self.is_founder() && self.is_access_unchecked(),
         };
-        if !shared.database.features().contains(Feature::BraceKeys) || !(is_new || is_alone) {
+        let Some(feature) = Feature::of_key_rule(shared.database.key_rule()) else { return };
+        if !(is_new || is_alone) {
             return;
         }
         let mut next_warning = shared.io.clock().now() + WAITING_TOLD;
-        while let Err(error) = self.enable(Feature::BraceKeys).await {
+        while let Err(error) = self.enable(feature).await {
             if !is_new {
                 tracing::warn!(%error, "failed to record the key rule in the log, so backups may lack it; repair bucket 0, then restart");
                 return;
@@ -88,8 +90,10 @@ mod tests {
             segment_size_bytes: 1 << 20,
             max_transaction_bytes: 1 << 10,
         };
-        assert!(!charter(7).has_brace_keys());
-        assert!(charter(with_brace_keys(7)).has_brace_keys());
-        assert_ne!(with_brace_keys(7), with_brace_keys(8));
+        assert_eq!(with_key_rule(7, KeyRule::WholeName), 7);
+        for rule in [KeyRule::WholeName, KeyRule::Braces, KeyRule::Single] {
+            assert_eq!(charter(with_key_rule(7, rule)).key_rule(), rule);
+            assert_ne!(with_key_rule(7, rule), with_key_rule(8, rule));
+        }
     }
 }

@@ -121,7 +121,7 @@ impl Greeting {
                 access: None,
                 wants_users: false,
                 users: None,
-                supported: Feature::ALL.map(|it| it.name().to_owned()).into(),
+                supported: Feature::KNOWN.iter().map(|it| it.name().to_owned()).collect(),
                 enabled: Vec::new(),
                 order_clock_ns: 0,
             }),

@@ -48,6 +48,23 @@ impl Node {
         Ok(best)
     }
 
+    /// Like [`Self::read_event`], but needs only bucket `bucket_id`. It may miss the events of other buckets.
+    ///
+    /// # Errors
+    /// Fails with a [`ReadError`] if no replica can serve the read.
+    pub async fn read_event_in(
+        &self,
+        bucket_id: u16,
+        event_id: Uuid,
+    ) -> Result<Option<EventRecord>, ReadError> {
+        if mutant!(self.shared.io, written_without_read_index)
+            && let Ok(found) = self.shared.database.read_event_in(bucket_id, event_id).await
+        {
+            return Ok(found);
+        }
+        self.shared.event_in(bucket_id, event_id).await
+    }
+
     /// A linearizable [`Database::read_stream`](sierradb::Database::read_stream).
     ///
     /// # Errors

@@ -5,6 +5,8 @@
 
 use std::fmt;
 
+use sierradb_protocol::KeyRule;
+
 /// A feature that must be enabled before its data is stored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
@@ -25,10 +27,24 @@ pub enum Feature {
     Redaction,
     /// Logs contain trims and retention rules, and segments can be compacted.
     Trim,
+    /// All streams share one partition key. Only a new database gets this feature.
+    SingleKey,
 }
 
 impl Feature {
     /// All features of this release.
+    pub const KNOWN: &[Self] = &[
+        Self::Notes,
+        Self::Order,
+        Self::BraceKeys,
+        Self::Groups,
+        Self::Users,
+        Self::Redaction,
+        Self::Trim,
+        Self::SingleKey,
+    ];
+
+    /// The first seven features of [`Self::KNOWN`]. The array cannot grow, because its length is part of its public type.
     pub const ALL: [Self; 7] = [
         Self::Notes,
         Self::Order,
@@ -49,12 +65,26 @@ impl Feature {
             Self::Users => "users",
             Self::Redaction => "redaction",
             Self::Trim => "trim",
+            Self::SingleKey => "single-key",
         }
     }
 
     /// The feature with this name, if this release has it.
     pub fn named(name: &str) -> Option<Self> {
-        Self::ALL.into_iter().find(|feature| feature.name() == name)
+        Self::KNOWN.iter().copied().find(|feature| feature.name() == name)
+    }
+
+    /// Returns the feature that records `rule`. The default rule has none.
+    pub fn of_key_rule(rule: KeyRule) -> Option<Self> {
+        Self::KNOWN
+            .iter()
+            .copied()
+            .find(|it| it.is_key_rule() && Features::from(*it).key_rule() == rule)
+    }
+
+    /// Whether the feature records a key rule, and is therefore fixed when a database is created.
+    pub fn is_key_rule(self) -> bool {
+        Features::from(self).key_rule() != KeyRule::WholeName
     }
 
     const fn bit(self) -> u32 {
@@ -81,6 +111,17 @@ impl Features {
         self.0 & feature.bit() != 0
     }
 
+    /// Returns the key rule of a database with these features.
+    pub fn key_rule(self) -> KeyRule {
+        if self.contains(Feature::SingleKey) {
+            KeyRule::Single
+        } else if self.contains(Feature::BraceKeys) {
+            KeyRule::Braces
+        } else {
+            KeyRule::WholeName
+        }
+    }
+
     /// Whether events may have been erased or trimmed.
     pub fn allow_removals(self) -> bool {
         self.contains(Feature::Redaction) || self.contains(Feature::Trim)
@@ -94,7 +135,7 @@ impl Features {
 
     /// Iterates over the names of the features in the set.
     pub fn names(self) -> impl Iterator<Item = &'static str> {
-        Feature::ALL.into_iter().filter(move |it| self.contains(*it)).map(Feature::name)
+        Feature::KNOWN.iter().copied().filter(move |it| self.contains(*it)).map(Feature::name)
     }
 }
 

@@ -1,7 +1,7 @@
 //! Enables [features](crate::base::features) in the manifest, and restores them at startup from notes (internal log
 //! records).
 //!
-//! The partition key rule `braces` is such a feature. It is written with a database's first manifest, so a crash cannot
+//! A key rule other than the default is such a feature. It is written with a database's first manifest, so a crash cannot
 //! leave the new database without its key rule.
 
 use std::path::Path;
@@ -59,9 +59,9 @@ impl Store {
             needs: format!("1.0 with '{name}'"),
         })?;
         if let Err(error) = database.require_features(features.union(Feature::Notes.into())).await {
-            // Fail if `BraceKeys` could not be added to the manifest, because the database would report the wrong key
+            // Fail if the key rule could not be added to the manifest, because the database would report the wrong key
             // rule.
-            if features.contains(Feature::BraceKeys) && database.key_rule() != KeyRule::Braces {
+            if ![KeyRule::WholeName, database.key_rule()].contains(&features.key_rule()) {
                 return Err(error);
             }
             tracing::warn!(%error, "failed to add the enabled features to the manifest; do not downgrade this node. Check the disk, then restart");
@@ -87,10 +87,7 @@ impl Database {
     ///
     /// `Database` itself ignores the rule: [`Database::append`] always derives the key from the whole stream id.
     pub fn key_rule(&self) -> KeyRule {
-        match self.features().contains(Feature::BraceKeys) {
-            true => KeyRule::Braces,
-            false => KeyRule::WholeName,
-        }
+        self.features().key_rule()
     }
 }
 
@@ -106,6 +103,20 @@ impl Database {
         dir: &Path,
         options: DatabaseOptions,
     ) -> Result<(), OpenError> {
+        Self::create_with_key_rule(io, dir, options, KeyRule::Braces).await
+    }
+
+    /// Like [`Self::create_with_brace_keys`], but for any rule. The default rule needs no record, so it creates nothing.
+    ///
+    /// # Errors
+    /// [`OpenError`].
+    pub async fn create_with_key_rule(
+        io: &Io,
+        dir: &Path,
+        options: DatabaseOptions,
+        rule: KeyRule,
+    ) -> Result<(), OpenError> {
+        let Some(feature) = Feature::of_key_rule(rule) else { return Ok(()) };
         options.validate()?;
         let (world, dir) = (io.clone(), dir.to_owned());
         let work = async move {
@@ -113,7 +124,7 @@ impl Database {
             let _lock = lock(&world, &dir).await?;
             if is_unused(&world, &dir).await? {
                 // Write only the manifest. The bucket directories are created when the database is first opened.
-                let requires = Feature::BraceKeys.into();
+                let requires = feature.into();
                 Manifest { requires, ..Manifest::create(&world, &options) }
                     .store(&world, &dir)
                     .await?;
@@ -123,16 +134,24 @@ impl Database {
         on_own_thread(io, work).await
     }
 
-    /// Records in the log that this single-node database uses the partition key rule `braces`. Does nothing if it uses
-    /// another rule or the record exists. Restores and manifest rebuilds recover the rule from this record.
+    /// Returns the key rule and the partition count in the manifest of `dir`, or `None` if there is no manifest.
+    ///
+    /// # Errors
+    /// [`OpenError`] if the manifest cannot be read.
+    pub async fn stored_key_rule(io: &Io, dir: &Path) -> Result<Option<(KeyRule, u16)>, OpenError> {
+        let (world, dir) = (io.clone(), dir.to_owned());
+        let manifest = on_own_thread(io, async move { Manifest::load(&world, &dir).await }).await?;
+        Ok(manifest.map(|it| (it.requires.key_rule(), it.partition_count)))
+    }
+
+    /// Records the partition key rule of this single-node database in its log. Does nothing if it uses the default
+    /// rule or the record exists. Restores and manifest rebuilds recover the rule from this record.
     ///
     /// # Errors
     /// [`AppendError`] if bucket 0 cannot be read or written.
     pub async fn record_key_rule(&self) -> Result<(), AppendError> {
-        if self.key_rule() != KeyRule::Braces {
-            return Ok(());
-        }
-        self.record_feature(Feature::BraceKeys).await
+        let Some(feature) = Feature::of_key_rule(self.key_rule()) else { return Ok(()) };
+        self.record_feature(feature).await
     }
 
     /// Appends a log record that marks `feature` as enabled, unless the log already has one. This is for a single-node

@@ -46,6 +46,10 @@ pub(super) const KEY_NAME: Argument = Argument::new("name", Kind::String).behind
 pub(super) const KEY_UUID: Argument =
     Argument::new("partition_key", Kind::String).behind("PARTITION_KEY");
 
+/// The key of a command for one stream.
+pub(super) const STREAM_KEY: Argument =
+    Argument::new("stream_key", Kind::OneOf(&[KEY_NAME, KEY_UUID])).optional();
+
 pub(super) const REV: Argument = Argument::token("REV", "rev").optional();
 
 pub(super) const TIME: Argument = Argument::new("timestamp", Kind::UnixTime).behind("TIME");
@@ -116,6 +120,19 @@ pub(super) fn key_uuid(args: &mut Args<'_>) -> Result<Key, ParseError> {
     args.uuid("PARTITION_KEY", "partition key").map(Key::Uuid)
 }
 
+/// Parses the value of `option`, which is `KEY` or `PARTITION_KEY`, and stores its UUID in `slot`.
+pub(super) fn take_key(
+    slot: &mut Option<Uuid>,
+    option: &[u8],
+    args: &mut Args<'_>,
+) -> Result<(), ParseError> {
+    if option.eq_ignore_ascii_case(b"KEY") {
+        let name = key_name(args)?;
+        return set_once(slot, "KEY", args.key_rule.resolve(&name).uuid());
+    }
+    set_once(slot, "PARTITION_KEY", args.uuid("PARTITION_KEY", "partition key")?)
+}
+
 pub(super) fn encode_key(key: &Key, words: &mut Words) {
     match key {
         Key::Name(name) => words.option_bytes("KEY", Some(&name.to_bytes())),
@@ -169,7 +186,7 @@ pub(super) fn subscription_id(args: &mut Args<'_>) -> Result<Uuid, ParseError> {
     })
 }
 
-/// Parses the options `TIME` and `PARTITION_KEY`. Each is accepted only if `expected` lists it.
+/// Parses the options `TIME`, `KEY` and `PARTITION_KEY`. Each is accepted only if `expected` lists it.
 pub(super) fn time_and_key(
     args: &mut Args<'_>,
     expected: &'static [&'static str],
@@ -182,9 +199,8 @@ pub(super) fn time_and_key(
                 let fault = |word| ParseError::InvalidTimestamp { word };
                 set_once(&mut time, "TIME", args.read("TIME", read, fault)?)?;
             }
-            b"PARTITION_KEY" if expected.contains(&"PARTITION_KEY") => {
-                let given = args.uuid("PARTITION_KEY", "partition key")?;
-                set_once(&mut key, "PARTITION_KEY", given)?;
+            b"KEY" | b"PARTITION_KEY" if expected.contains(&"KEY") => {
+                take_key(&mut key, &word, args)?
             }
             _ => {
                 return Err(unknown_option(

@@ -35,7 +35,7 @@ pub(super) fn parse_condition(args: &mut Args<'_>) -> Result<Condition, ParseErr
     let (mut selector, mut from, mut stream) = (Selector::new(), None, None);
     while let Some(word) = args.peek() {
         let upper = Upper::of(&word);
-        if matches!(upper.as_bytes(), b"CHECK" | b"EVENT" | b"KEY" | b"PARTITION_KEY") {
+        if matches!(upper.as_bytes(), b"CHECK" | b"EVENT" | b"KEY" | b"PARTITION_KEY" | b"STRICT") {
             break;
         }
         args.word()?;

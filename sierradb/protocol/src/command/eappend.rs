@@ -2,9 +2,10 @@
 
 use uuid::Uuid;
 
-use crate::args::{Args, set_once};
+use crate::args::Args;
 use crate::command::arguments::{
-    EVENT_ID, EVENT_NAME, EXPECTED_VERSION, METADATA, PARTITION_KEY, PAYLOAD, STREAM_ID, TIMESTAMP,
+    EVENT_ID, EVENT_NAME, EXPECTED_VERSION, METADATA, PAYLOAD, STREAM_ID, STREAM_KEY, TIMESTAMP,
+    take_key,
 };
 use crate::command::event_options::{AppendEvent, EventOptions, Keyword, event_name};
 use crate::command::spec::{BASE, Flag, Spec};
@@ -28,7 +29,7 @@ pub(super) const SPEC: Spec = Spec {
         STREAM_ID,
         EVENT_NAME,
         EVENT_ID,
-        PARTITION_KEY,
+        STREAM_KEY,
         EXPECTED_VERSION,
         TIMESTAMP,
         PAYLOAD,
@@ -40,7 +41,7 @@ pub(super) const SPEC: Spec = Spec {
 
 /// Options of EAPPEND, in grammar order.
 const OPTIONS: &[&str] =
-    &["EVENT_ID", "PARTITION_KEY", "EXPECTED_VERSION", "TIMESTAMP", "PAYLOAD", "METADATA"];
+    &["EVENT_ID", "KEY", "PARTITION_KEY", "EXPECTED_VERSION", "TIMESTAMP", "PAYLOAD", "METADATA"];
 
 /// `EAPPEND`: appends one event to a stream.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -60,11 +61,12 @@ impl EAppend {
         let mut place = ArgPosition::BehindEventName(&stream_id, &event_name);
         while let Some(word) = args.next_word() {
             match Keyword::of(&word) {
-                Some(Keyword::PartitionKey) => {
-                    let key = args.uuid("PARTITION_KEY", "partition key")?;
-                    set_once(&mut partition_key, "PARTITION_KEY", key)?;
-                }
+                Some(Keyword::PartitionKey) => take_key(&mut partition_key, &word, args)?,
                 Some(Keyword::OfEvent(option)) => options.take(option, args)?,
+                // `KEY` is not a `Keyword`, because it is a valid event name, and a stream id in `EMAPPEND`.
+                None if word.eq_ignore_ascii_case(b"KEY") => {
+                    take_key(&mut partition_key, &word, args)?
+                }
                 None => return Err(unknown_option(args.command(), OPTIONS, &word, place)),
             }
             place = ArgPosition::Elsewhere;

@@ -3,7 +3,7 @@
 use uuid::Uuid;
 
 use crate::args::{Args, Upper, set_once};
-use crate::command::arguments::{PARTITION_KEY, STREAM_ID};
+use crate::command::arguments::{STREAM_ID, STREAM_KEY, take_key};
 use crate::command::spec::{Argument, ArgumentKind as Kind, BASE, Flag, Spec};
 use crate::command::suggest::{ArgPosition, unknown_option};
 use crate::command::table::AnyCommand;
@@ -30,14 +30,14 @@ pub(super) const SPEC: Spec = Spec {
                 STREAM_ID.behind("STREAM"),
             ]),
         ),
-        PARTITION_KEY,
+        STREAM_KEY,
         Argument::option("REASON", "reason", Kind::String),
     ],
     parse_any: Some(EErase::parse),
     ..BASE
 };
 
-const OPTIONS: &[&str] = &["PARTITION_KEY", "REASON"];
+const OPTIONS: &[&str] = &["KEY", "PARTITION_KEY", "REASON"];
 
 /// `EERASE`: overwrites the content of events. It cannot be undone.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -94,10 +94,7 @@ impl EErase {
         };
         while let Some(word) = args.next_word() {
             match Upper::of(&word).as_bytes() {
-                b"PARTITION_KEY" => {
-                    let key = args.uuid("PARTITION_KEY", "partition key")?;
-                    set_once(&mut erase.partition_key, "PARTITION_KEY", key)?;
-                }
+                b"KEY" | b"PARTITION_KEY" => take_key(&mut erase.partition_key, &word, args)?,
                 b"REASON" => set_once(&mut erase.reason, "REASON", reason(args)?)?,
                 _ => return Err(unknown_option(SPEC.name, OPTIONS, &word, ArgPosition::Elsewhere)),
             }

@@ -3,7 +3,7 @@
 use uuid::Uuid;
 
 use crate::args::{Args, Upper, parse_number, set_once};
-use crate::command::arguments::{COUNT, PARTITION_KEY, REV, STREAM_ID, count};
+use crate::command::arguments::{COUNT, REV, STREAM_ID, STREAM_KEY, count, take_key};
 use crate::command::event_range::{encode_range, range};
 use crate::command::spec::{Argument, ArgumentKind as Kind, BASE, Flag, Spec};
 use crate::command::suggest::{ArgPosition, unknown_option};
@@ -50,7 +50,7 @@ pub(super) const SPEC: Spec = Spec {
             ]),
         )
         .optional(),
-        PARTITION_KEY,
+        STREAM_KEY,
         COUNT,
         REV,
         FIELDS,
@@ -98,10 +98,7 @@ impl EScan {
         let mut fields: Option<FieldList> = None;
         while let Some(word) = args.next_word() {
             match Upper::of(&word).as_bytes() {
-                b"PARTITION_KEY" => {
-                    let key = args.uuid("PARTITION_KEY", "partition key")?;
-                    set_once(&mut partition_key, "PARTITION_KEY", key)?;
-                }
+                b"KEY" | b"PARTITION_KEY" => take_key(&mut partition_key, &word, args)?,
                 b"COUNT" => set_once(&mut count, "COUNT", self::count(args)?)?,
                 b"REV" => set_once(&mut reversed, "REV", ())?,
                 b"FIELDS" => set_once(&mut fields, "FIELDS", field_list(args)?)?,
@@ -113,7 +110,7 @@ impl EScan {
                             count: list.as_slice().len(),
                         });
                     }
-                    let expected = &["PARTITION_KEY", "COUNT", "REV", "FIELDS"];
+                    let expected = &["KEY", "PARTITION_KEY", "COUNT", "REV", "FIELDS"];
                     return Err(unknown_option(
                         args.command(),
                         expected,
@@ -185,7 +182,7 @@ fn next_field(args: &mut Args<'_>, count: usize) -> Result<EventField, ParseErro
         return Err(ParseError::FieldCountMismatch { count });
     };
     EventField::from_name(&word).ok_or_else(|| match &*word {
-        b"PARTITION_KEY" | b"COUNT" | b"REV" => ParseError::FieldCountMismatch { count },
+        b"KEY" | b"PARTITION_KEY" | b"COUNT" | b"REV" => ParseError::FieldCountMismatch { count },
         name => ParseError::UnknownField { word: Quoted::new(name) },
     })
 }

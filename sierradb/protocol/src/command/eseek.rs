@@ -3,7 +3,7 @@
 use uuid::Uuid;
 
 use crate::args::Args;
-use crate::command::arguments::{PARTITION_KEY, STREAM_ID, TIME, time_and_key};
+use crate::command::arguments::{STREAM_ID, STREAM_KEY, TIME, time_and_key};
 use crate::command::spec::{BASE, Flag, Spec};
 use crate::command::table::Command;
 use crate::command::words::Words;
@@ -18,7 +18,7 @@ pub(super) const SPEC: Spec = Spec {
     since: "0.4.0",
     summary: "Finds the first event of a stream with a timestamp at or after the given time, even if timestamps are out of order.",
     examples: &["ESEEK user-123 TIME 1729247400000"],
-    arguments: &[STREAM_ID, TIME, PARTITION_KEY],
+    arguments: &[STREAM_ID, TIME, STREAM_KEY],
     parse: ESeek::parse,
     ..BASE
 };
@@ -37,7 +37,7 @@ pub struct ESeek {
 impl ESeek {
     pub(crate) fn parse(args: &mut Args<'_>) -> Result<Command, ParseError> {
         let stream_id = args.stream_id()?;
-        let (time, partition_key) = time_and_key(args, &["TIME", "PARTITION_KEY"])?;
+        let (time, partition_key) = time_and_key(args, &["TIME", "KEY", "PARTITION_KEY"])?;
         let timestamp_ms = time.ok_or(ParseError::MissingOption { option: "TIME" })?;
         Ok(Command::ESeek(Self { stream_id, timestamp_ms, partition_key }))
     }
@@ -70,14 +70,17 @@ mod tests {
         );
         assert_eq!(
             refused("ESEEK s"),
-            "ERR wrong number of arguments for 'eseek' command: ESEEK <stream_id> TIME <timestamp> [PARTITION_KEY <partition_key>]"
+            "ERR wrong number of arguments for 'eseek' command: ESEEK <stream_id> TIME <timestamp> [KEY <name> | PARTITION_KEY <partition_key>]"
         );
         assert_eq!(
             refused("EPSEEK 3 TIME x"),
             "INVALIDARG invalid timestamp 'x': expected milliseconds between 0 and 9223372036854, counted from 1970"
         );
         let refused = refused("ESINFO s TIME 3");
-        assert_eq!(refused, "INVALIDARG unknown option 'TIME' for ESINFO: expected PARTITION_KEY");
+        assert_eq!(
+            refused,
+            "INVALIDARG unknown option 'TIME' for ESINFO: expected KEY or PARTITION_KEY"
+        );
     }
 
     proptest! {

@@ -3,7 +3,7 @@
 use uuid::Uuid;
 
 use crate::args::Args;
-use crate::command::arguments::{PARTITION_KEY, STREAM_ID, time_and_key};
+use crate::command::arguments::{STREAM_ID, STREAM_KEY, time_and_key};
 use crate::command::spec::{BASE, Flag, Spec};
 use crate::command::table::Command;
 use crate::command::words::Words;
@@ -18,7 +18,7 @@ pub(super) const SPEC: Spec = Spec {
     since: "0.4.0",
     summary: "Returns the partition key and version of a stream, and details of its first and last event.",
     examples: &["ESINFO user-123"],
-    arguments: &[STREAM_ID, PARTITION_KEY],
+    arguments: &[STREAM_ID, STREAM_KEY],
     parse: ESInfo::parse,
     ..BASE
 };
@@ -35,7 +35,7 @@ pub struct ESInfo {
 impl ESInfo {
     pub(crate) fn parse(args: &mut Args<'_>) -> Result<Command, ParseError> {
         let stream_id = args.stream_id()?;
-        let (_, partition_key) = time_and_key(args, &["PARTITION_KEY"])?;
+        let (_, partition_key) = time_and_key(args, &["KEY", "PARTITION_KEY"])?;
         Ok(Command::ESInfo(Self { stream_id, partition_key }))
     }
 

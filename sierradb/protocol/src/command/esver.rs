@@ -2,8 +2,8 @@
 
 use uuid::Uuid;
 
-use crate::args::{Args, Upper, set_once};
-use crate::command::arguments::{PARTITION_KEY, STREAM_ID};
+use crate::args::{Args, Upper};
+use crate::command::arguments::{STREAM_ID, STREAM_KEY, take_key};
 use crate::command::spec::{BASE, Flag, Spec};
 use crate::command::suggest::{ArgPosition, unknown_option};
 use crate::command::table::Command;
@@ -19,7 +19,7 @@ pub(super) const SPEC: Spec = Spec {
     since: "0.3.1",
     summary: "Returns the version of the last event of a stream.",
     examples: &["ESVER user-123"],
-    arguments: &[STREAM_ID, PARTITION_KEY],
+    arguments: &[STREAM_ID, STREAM_KEY],
     parse: ESVer::parse,
     ..BASE
 };
@@ -39,12 +39,9 @@ impl ESVer {
         let mut partition_key = None;
         while let Some(word) = args.next_word() {
             match Upper::of(&word).as_bytes() {
-                b"PARTITION_KEY" => {
-                    let key = args.uuid("PARTITION_KEY", "partition key")?;
-                    set_once(&mut partition_key, "PARTITION_KEY", key)?;
-                }
+                b"KEY" | b"PARTITION_KEY" => take_key(&mut partition_key, &word, args)?,
                 _ => {
-                    let expected = &["PARTITION_KEY"];
+                    let expected = &["KEY", "PARTITION_KEY"];
                     return Err(unknown_option(
                         args.command(),
                         expected,

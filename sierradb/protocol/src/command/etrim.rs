@@ -2,8 +2,8 @@
 
 use uuid::Uuid;
 
-use crate::args::{Args, Upper, set_once};
-use crate::command::arguments::{PARTITION_KEY, STREAM_ID, bounded};
+use crate::args::{Args, Upper};
+use crate::command::arguments::{STREAM_ID, STREAM_KEY, bounded, take_key};
 use crate::command::spec::{Argument, ArgumentKind as Kind, BASE, Flag, Spec};
 use crate::command::suggest::{ArgPosition, unknown_option};
 use crate::command::table::AnyCommand;
@@ -29,7 +29,7 @@ pub(super) const SPEC: Spec = Spec {
                 Argument::token("UNDO", "undo"),
             ]),
         ),
-        PARTITION_KEY,
+        STREAM_KEY,
     ],
     parse_any: Some(ETrim::parse),
     ..BASE
@@ -74,7 +74,7 @@ impl ETrim {
     }
 
     fn parse(args: &mut Args<'_>) -> Result<AnyCommand, ParseError> {
-        const OPTIONS: &[&str] = &["BEFORE", "UNDO", "PARTITION_KEY"];
+        const OPTIONS: &[&str] = &["BEFORE", "UNDO", "KEY", "PARTITION_KEY"];
         let stream_id = args.stream_id()?;
         let (mut action, mut partition_key) = (None, None);
         while let Some(word) = args.next_word() {
@@ -84,10 +84,7 @@ impl ETrim {
                     action = Some(TrimAction::Before(bounded(args, "BEFORE", 0, POSITION_MAX)?));
                 }
                 b"UNDO" => action = Some(TrimAction::Undo),
-                b"PARTITION_KEY" => {
-                    let key = args.uuid("PARTITION_KEY", "partition key")?;
-                    set_once(&mut partition_key, "PARTITION_KEY", key)?;
-                }
+                b"KEY" | b"PARTITION_KEY" => take_key(&mut partition_key, &word, args)?,
                 _ => return Err(unknown_option(SPEC.name, OPTIONS, &word, ArgPosition::Elsewhere)),
             }
         }

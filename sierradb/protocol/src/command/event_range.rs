@@ -39,7 +39,7 @@ pub(super) fn range(args: &mut Args<'_>, what: &'static str) -> Result<(Range, b
 }
 
 fn is_option(word: &[u8]) -> bool {
-    matches!(Upper::of(word).as_bytes(), b"PARTITION_KEY" | b"COUNT" | b"REV" | b"FIELDS")
+    matches!(Upper::of(word).as_bytes(), b"KEY" | b"PARTITION_KEY" | b"COUNT" | b"REV" | b"FIELDS")
 }
 
 pub(super) fn encode_range(range: Range, words: &mut Words) {

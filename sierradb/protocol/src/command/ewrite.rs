@@ -35,6 +35,7 @@ pub(super) const SPEC: Spec = Spec {
     ],
     arguments: &[
         Argument::new("write_id", Kind::String),
+        Argument::token("STRICT", "strict").optional(),
         Argument::new("key", Kind::OneOf(&[KEY_NAME, KEY_UUID])).optional(),
         CHECK,
         Argument::new(
@@ -58,7 +59,7 @@ pub(super) const SPEC: Spec = Spec {
 };
 
 /// The keywords that start a clause of an `EWRITE` request.
-const CLAUSES: &[&str] = &["KEY", "PARTITION_KEY", "CHECK", "EVENT"];
+const CLAUSES: &[&str] = &["STRICT", "KEY", "PARTITION_KEY", "CHECK", "EVENT"];
 
 /// The keywords that may follow an event name in an `EWRITE` request.
 const EVENT_OPTIONS: &[&str] =
@@ -77,6 +78,9 @@ pub struct EWrite {
     /// The events to append, in order. There must be at least one. Explicit event ids are allowed only if `write_id` is
     /// `None`.
     pub events: Vec<WriteEvent>,
+    /// Whether the server refuses the write if it searches events without a chosen key, or if one of its streams exists
+    /// under its default key while the write has another key.
+    pub is_strict: bool,
 }
 
 /// One event of an [`EWrite`].
@@ -97,7 +101,7 @@ impl EWrite {
         conditions: Vec<Condition>,
         events: Vec<WriteEvent>,
     ) -> Self {
-        Self { write_id, key, conditions, events }
+        Self { write_id, key, conditions, events, is_strict: false }
     }
 
     /// Returns whether the write is safe to retry, which is the case if it has a write id or every event has an event
@@ -117,6 +121,13 @@ impl EWrite {
                 b"KEY" | b"PARTITION_KEY" if write.key.is_some() => {
                     return Err(ParseError::SecondKey);
                 }
+                b"STRICT" if !write.events.is_empty() || !write.conditions.is_empty() => {
+                    return Err(ParseError::LateWriteOption { option: "STRICT" });
+                }
+                b"STRICT" if write.is_strict => {
+                    return Err(ParseError::AlreadySpecified { option: "STRICT" });
+                }
+                b"STRICT" => write.is_strict = true,
                 b"KEY" => write.key = Some(key_name(args)?),
                 b"PARTITION_KEY" => write.key = Some(key_uuid(args)?),
                 b"CHECK" if write.conditions.len() == CONDITIONS_MAX => {
@@ -165,6 +176,9 @@ impl EWrite {
 
     pub(crate) fn encode(&self, words: &mut Words) {
         words.bytes(self.write_id.clone().unwrap_or(Bytes::from_static(b"*")));
+        if self.is_strict {
+            words.keyword("STRICT");
+        }
         self.key.iter().for_each(|key| encode_key(key, words));
         self.conditions.iter().for_each(|condition| encode_condition(condition, words));
         for WriteEvent { event, tags } in &self.events {
@@ -202,7 +216,7 @@ impl WriteEvent {
     }
 }
 
-fn write_id(args: &mut Args<'_>) -> Result<Option<Bytes>, ParseError> {
+pub(super) fn write_id(args: &mut Args<'_>) -> Result<Option<Bytes>, ParseError> {
     let word = args.word()?;
     match word.as_bytes() {
         b"*" => Ok(None),

@@ -7,6 +7,7 @@ use crate::command::instead::CommandNote;
 use crate::command::spec::Spec;
 use crate::command::table::{self, AnyCommand, Command};
 use crate::command::words::Words;
+use crate::key::KeyRule;
 use crate::parse_error::ParseError;
 use crate::quote::Quoted;
 use crate::request::{Request, RequestWords, Span, Word};
@@ -14,15 +15,28 @@ use crate::request::{Request, RequestWords, Span, Word};
 impl AnyCommand {
     /// Parses a request. Payloads and names share the request's memory instead of being copied.
     ///
+    /// The commands for one stream keep their key as a UUID, so `KEY <name>` is resolved here, with the default key
+    /// rule. Use [`AnyCommand::parse_with`] for a database that may have another rule.
+    ///
     /// # Errors
     ///
     /// Returns a [`ParseError`] with the exact text to send to the client. An empty request is reported as an unknown
     /// command with an empty name.
     pub fn parse(request: &Request<'_>) -> Result<Self, ParseError> {
+        Self::parse_with(request, KeyRule::WholeName)
+    }
+
+    /// Like [`AnyCommand::parse`], but for a database with the key rule `rule`.
+    ///
+    /// # Errors
+    ///
+    /// Fails in the same cases as [`AnyCommand::parse`].
+    pub fn parse_with(request: &Request<'_>, rule: KeyRule) -> Result<Self, ParseError> {
         let mut words = request.words();
         let name = words.next().map(Word::as_bytes).unwrap_or_default();
         let Some(spec) = table::find(name) else { return Err(unknown_command(name, words)) };
         let mut args = Args::new(spec.name, words);
+        args.key_rule = rule;
         if !spec.takes(args.len() + 1) {
             return Err(args.wrong_arity());
         }

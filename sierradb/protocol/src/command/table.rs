@@ -45,6 +45,7 @@ use crate::command::esver::{self, ESVer};
 use crate::command::etrim::{self, ETrim};
 use crate::command::eunsub::{self, EUnsub};
 use crate::command::ewrite::{self, EWrite};
+use crate::command::ewritten::{self, EWritten};
 use crate::command::hello::{self, CheckedHello, Hello};
 use crate::command::latency::{self, Latency};
 use crate::command::memory::{self, Memory};
@@ -229,6 +230,10 @@ commands! {
     = ewrite::SPEC, added {
         /// Append events with tags, if all conditions hold.
         EWrite(EWrite),
+    };
+    = ewritten::SPEC, added {
+        /// Find a stored write by its write id.
+        EWritten(EWritten),
     };
     /// Atomically store the appends queued since `MULTI`.
     Exec = transaction::EXEC;

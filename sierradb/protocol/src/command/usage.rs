@@ -59,7 +59,7 @@ mod tests {
     fn only_sierradb_specific_commands_have_a_usage_line() {
         assert_eq!(
             own_usage("ESINFO").unwrap(),
-            "ESINFO <stream_id> [PARTITION_KEY <partition_key>]"
+            "ESINFO <stream_id> [KEY <name> | PARTITION_KEY <partition_key>]"
         );
         for name in ["PING", "CLIENT", "ECHO", "ECLUSTER", "SUBSCRIBE", "nothing"] {
             assert_eq!(own_usage(name), None, "{name}");

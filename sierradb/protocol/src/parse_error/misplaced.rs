@@ -16,9 +16,9 @@ const HINTS: &[(&[&str], &[&str], &str)] = &[
         "only EWRITE has conditions: EWRITE * CHECK <condition> EVENT <stream_id> <event_name>",
     ),
     (
-        &["EAPPEND", "ESCAN", "ESVER", "ESINFO", "ESEEK", "ESUB", "ETRIM", "EERASE"],
+        &["ESUB"],
         &["KEY"],
-        "only EWRITE and EREAD accept KEY: give PARTITION_KEY with the partition_key from the reply to EWRITE",
+        "a list of streams does not accept KEY: give PARTITION_KEY with the partition_key from the reply to EWRITE",
     ),
     (
         &["EWRITE"],

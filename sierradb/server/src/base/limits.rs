@@ -229,6 +229,12 @@ pub const AHEAD_WAIT_MS: u64 = 1_000;
 /// subscription starts beyond the end of its source. On timeout, the details are omitted.
 pub const EXPLAIN_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// The number of streams that a strict write looks up at once. Further streams wait for these.
+pub(crate) const STRICT_LOOKUPS: usize = 16;
+
+/// The bytes of events that `EWRITTEN` reads at once. A larger write takes several reads.
+pub(crate) const WRITTEN_PAGE_BYTES: usize = 1 << 20;
+
 /// Soft limit on the event bytes that one `ESTREAMS` scans.
 pub const LIST_SCANNED_BYTES: usize = 256 << 20;
 

@@ -109,6 +109,9 @@ pub struct ServeFlags {
     /// Log level or filter, such as debug or sierradb=debug,warn [default: info]
     #[arg(short, long, value_name = "FILTER")]
     pub log: Option<String>,
+    /// Which streams of a new database can change in one transaction: whole-name, braces, or single for all [default: whole-name]
+    #[arg(long, value_name = "RULE")]
+    pub key_rule: Option<String>,
     /// Number of nodes that the cluster starts with [default: the number of nodes listed in the configuration file, else 1]
     #[arg(short, long, value_name = "N")]
     pub node_count: Option<u64>,
@@ -348,6 +351,7 @@ impl ServeFlags {
             ("--client-address", "network.client_address", self.client_address.clone()),
             ("--cluster-address", "network.cluster_address", self.cluster_address.clone()),
             ("--log", "log", self.log.clone()),
+            ("--key-rule", "partition.key_rule", self.key_rule.clone()),
             ("--node-count", "node.count", number(self.node_count)),
             ("--node-index", "node.index", number(self.node_index)),
             ("--allow-join", "cluster.allow_join", self.allow_join.then(|| "true".to_owned())),

@@ -22,10 +22,9 @@ use std::sync::Arc;
 
 use sierradb::{Database, DatabaseOptions};
 use sierradb_cluster::{
-    Beginning, Belonging, Charter, JoinError, Node, NodeOptions, Welcome, with_brace_keys,
+    Beginning, Belonging, Charter, JoinError, Node, NodeOptions, Welcome, with_key_rule,
 };
 use sierradb_io::{Io, NodeId, TaskName};
-use sierradb_protocol::KeyRule;
 use tokio::sync::oneshot;
 use xxhash_rust::xxh3::xxh3_128;
 
@@ -233,5 +232,5 @@ fn cluster_id(config: &Config, cluster: &ClusterConfig) -> u128 {
     ];
     let numbers: Vec<u8> = numbers.into_iter().flat_map(u64::to_le_bytes).collect();
     let id = xxh3_128(&[numbers.as_slice(), cluster.name.as_bytes()].concat());
-    if config.key_rule == KeyRule::Braces { with_brace_keys(id) } else { id }
+    with_key_rule(id, config.key_rule)
 }

@@ -147,6 +147,20 @@ impl Store {
         }
     }
 
+    /// Reads an event whose id has the partition hash of `partition`, without depending on other buckets.
+    pub(crate) async fn read_event_in(
+        &self,
+        partition: PartitionId,
+        event_id: Uuid,
+    ) -> Result<Option<EventRecord>, ReadError> {
+        let bucket_id = partition.get() % self.bucket_count();
+        let found = match &self.node {
+            Some(node) => node.read_event_in(bucket_id, event_id).await?,
+            None => self.database.read_event_in(bucket_id, event_id).await?,
+        };
+        Ok(found.filter(|event| event.partition_id == partition))
+    }
+
     pub(crate) async fn locate_events(&self, event_id: Uuid) -> Result<Vec<EventPlace>, ReadError> {
         match &self.node {
             Some(node) => node.locate_events(event_id).await,

@@ -92,13 +92,13 @@ fn scan_parse_errors_identify_the_invalid_range_bound_or_option() {
         ("ESCAN s - + COUNT 1 COUNT 1", "count already specified"),
         (
             "ESCAN s - + LIMIT 5",
-            "unknown option 'LIMIT' for ESCAN: expected PARTITION_KEY, COUNT, REV or FIELDS",
+            "unknown option 'LIMIT' for ESCAN: expected KEY, PARTITION_KEY, COUNT, REV or FIELDS",
         ),
         (
             "EPSCAN 1 - + COUTN 5",
             "unknown option 'COUTN' for EPSCAN: expected COUNT or REV; did you mean COUNT?",
         ),
-        ("ESVER s COUNT 5", "unknown option 'COUNT' for ESVER: expected PARTITION_KEY"),
+        ("ESVER s COUNT 5", "unknown option 'COUNT' for ESVER: expected KEY or PARTITION_KEY"),
     ];
     for (line, text) in rows {
         assert_eq!(refused(line), format!("INVALIDARG {text}"), "{line}");

@@ -96,7 +96,8 @@ fn error_for_data_without_an_option_keyword_suggests_the_payload_option() {
 
 #[test]
 fn an_unknown_option_error_lists_the_valid_options() {
-    let list = "expected EVENT_ID, PARTITION_KEY, EXPECTED_VERSION, TIMESTAMP, PAYLOAD or METADATA";
+    let list =
+        "expected EVENT_ID, KEY, PARTITION_KEY, EXPECTED_VERSION, TIMESTAMP, PAYLOAD or METADATA";
     assert_eq!(
         refused("EAPPEND s E PAYLAOD x"),
         format!("INVALIDARG unknown option 'PAYLAOD' for EAPPEND: {list}; did you mean PAYLOAD?")
@@ -236,7 +237,7 @@ fn too_few_arguments_return_an_arity_error() {
     assert_eq!(
         refused("EAPPEND s"),
         "ERR wrong number of arguments for 'eappend' command: EAPPEND <stream_id> <event_name> \
-         [EVENT_ID <event_id>] [PARTITION_KEY <partition_key>] [EXPECTED_VERSION <version>] \
+         [EVENT_ID <event_id>] [KEY <name> | PARTITION_KEY <partition_key>] [EXPECTED_VERSION <version>] \
          [TIMESTAMP <timestamp>] [PAYLOAD <payload>] [METADATA <metadata>]"
     );
     let text = refused("emappend k s");

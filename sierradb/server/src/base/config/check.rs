@@ -1,6 +1,6 @@
 //! Validates the settings against each other, and builds the structs that the parts of the server use.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -71,6 +71,8 @@ pub struct Config {
     pub strict_versioning: bool,
     /// Whether an append is refused if its partition key differs from the key derived from its stream ids.
     pub strict_keys: bool,
+    /// Whether every `EWRITE` is treated as if it had the option `STRICT`.
+    pub strict_writes: bool,
     /// The rule that derives a default partition key from a stream id. Once the store is open, this is the rule stored
     /// in the database rather than the configured rule.
     pub key_rule: KeyRule,
@@ -99,6 +101,8 @@ pub struct Config {
     pub is_config_file_empty: bool,
     /// The settings shown by `CONFIG GET`: every key that has a value, except secrets.
     pub shown: BTreeMap<&'static str, String>,
+    /// The names of the settings that were given explicitly.
+    pub chosen: BTreeSet<&'static str>,
     /// The process id shown in replies; 0 if there is no real process.
     pub process_id: u32,
     /// Lines to log at level WARN once logging works.
@@ -299,6 +303,7 @@ pub fn check(mut loaded: Loaded, machine: &Machine) -> Result<Config, ConfigErro
     let mut settings = Settings { map: loaded.settings };
     let mut warnings = loaded.warnings;
     let cluster = check_nodes(&mut settings, loaded.node_entries, &mut warnings)?;
+    check_single_key(&mut settings)?;
     check_sizes(&mut settings, cluster.as_ref().filter(|it| it.is_wanted))?;
     let threads = if machine.cores <= ONE_THREAD_CORES { 1 } else { machine.cores };
     settings.default("threads.serve", Value::Number(threads));
@@ -351,6 +356,7 @@ pub fn check(mut loaded: Loaded, machine: &Machine) -> Result<Config, ConfigErro
         open_files: u64::MAX,
         strict_versioning: settings.switch("append.strict_versioning"),
         strict_keys: settings.switch("append.strict_keys"),
+        strict_writes: settings.switch("append.strict_writes"),
         key_rule: check_key_rule(&settings)?,
         require_event_id: settings.switch("append.require_event_id"),
         password: settings.text("auth.password"),
@@ -366,6 +372,7 @@ pub fn check(mut loaded: Loaded, machine: &Machine) -> Result<Config, ConfigErro
         config_file: loaded.config_file.unwrap_or_default(),
         is_config_file_empty: loaded.is_config_file_empty,
         shown: settings.shown(),
+        chosen: settings.map.keys().copied().filter(|name| settings.is_chosen(name)).collect(),
         process_id: machine.process_id,
         warnings,
     })
@@ -565,6 +572,28 @@ fn check_sizes(
         ));
     }
     settings.default("threads.write", Value::Number(buckets));
+    Ok(())
+}
+
+/// Sets the values that the key rule `single` implies, and refuses other explicit values.
+fn check_single_key(settings: &mut Settings) -> Result<(), ConfigError> {
+    if settings.text("partition.key_rule").as_deref() != Some(KeyRule::Single.name()) {
+        return Ok(());
+    }
+    let implied = [
+        ("partition.count", Value::Number(1)),
+        ("bucket.count", Value::Number(1)),
+        ("append.strict_keys", Value::Switch(true)),
+    ];
+    for (name, value) in implied {
+        if !settings.is_chosen(name) {
+            settings.map.insert(name, Setting { value, origin: Origin::Default });
+        } else if settings.text(name) != Some(value.to_string()) {
+            return fail(format!(
+                "partition.key_rule = \"single\" requires {name} = {value}; remove the setting {name}"
+            ));
+        }
+    }
     Ok(())
 }
 

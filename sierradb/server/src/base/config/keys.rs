@@ -77,6 +77,8 @@ pub const KEYS: &[Key] = &[
     ),
     key("append.strict_versioning", Kind::Switch, Some("false"))
         .help("Refuse appends unless `EXPECTED_VERSION` is `empty` or a version number"),
+    key("append.strict_writes", Kind::Switch, Some("false"))
+        .help("Treat every `EWRITE` as if it had the option `STRICT`"),
     key("auth.password", Kind::Secret, None).help(
         "Password of the user `default`. It has no command-line flag. If it is unset and the \
          users do not restrict `default`, clients need no login",
@@ -212,9 +214,10 @@ pub const KEYS: &[Key] = &[
         "Number of partitions, a multiple of `bucket.count`. Fixed when the data directory is \
          created",
     ),
-    key("partition.key_rule", Kind::Word(&["whole-name", "braces"]), Some("whole-name")).help(
+    key("partition.key_rule", Kind::Word(&["whole-name", "braces", "single"]), Some("whole-name")).help(
         "Which part of a stream id decides its default partition key. With `braces`, `order-{7}` \
-         and `payment-{7}` share the key of `7`. Fixed when the data directory is created",
+         and `payment-{7}` share the key of `7`. With `single`, all streams share one key, which \
+         implies one partition, one bucket and `append.strict_keys`. Fixed when the data directory is created",
     ),
     key("replication.buffer_size", number(1, 1_000_000), Some("1000")).help(
         "Maximum number of appends in flight per bucket, also on a single-node server. Further \

@@ -157,8 +157,8 @@ pub struct ImportArgs {
     /// only part of a stream, or if the stream already has other events
     #[arg(long)]
     pub renumber: bool,
-    /// Convert partition keys that follow from the other key rule to the server's rule (partition.key_rule). Other keys are
-    /// kept. A transaction whose events would get different keys is an error
+    /// Convert partition keys that follow from another key rule to the server's rule (partition.key_rule). Other keys are
+    /// kept, unless the server's rule is single. A transaction whose events would get different keys is an error
     #[arg(long)]
     pub rekey: bool,
     /// The server to connect to

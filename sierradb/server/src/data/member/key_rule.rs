@@ -2,6 +2,7 @@
 //!
 //! A new data directory is created with the configured rule. If the node has never been in a cluster with other nodes,
 //! its stored rule must match the setting. Otherwise the node uses its cluster's rule and ignores the setting.
+//! The rule `single` needs the setting only at the first start.
 
 use sierradb::Database;
 use sierradb_cluster::Node;
@@ -11,12 +12,65 @@ use sierradb_protocol::KeyRule;
 use crate::base::config::Config;
 use crate::base::start_error::StartError;
 
+const STRICT_KEYS: &str = "append.strict_keys";
+
 /// Creates the data directory with the configured key rule. An existing directory keeps its stored rule.
 pub(crate) async fn create(io: &Io, config: &Config) -> Result<(), StartError> {
-    if config.key_rule == KeyRule::Braces {
-        Database::create_with_brace_keys(io, &config.dir, config.database.clone()).await?;
+    Ok(Database::create_with_key_rule(io, &config.dir, config.database.clone(), config.key_rule)
+        .await?)
+}
+
+/// If the data directory has the rule `single`, applies it and the values that it implies to the settings that are
+/// unset. Explicit counts and an explicit rule are compared with the database when it is opened.
+pub(crate) async fn adopt_single(io: &Io, config: &mut Config) -> Result<(), StartError> {
+    // Opening the database reports an unreadable manifest.
+    let Ok(Some((stored, partitions))) = Database::stored_key_rule(io, &config.dir).await else {
+        return Ok(());
+    };
+    if stored != KeyRule::Single {
+        // Otherwise, the error would name a partition count that the user has never set.
+        if config.key_rule == KeyRule::Single && partitions > 1 && config.cluster.is_none() {
+            return Err(StartError::KeyRule {
+                configured: config.key_rule.name(),
+                stored: stored.name(),
+            });
+        }
+        return Ok(());
+    }
+    let joins = config.cluster.as_ref().is_some_and(|it| it.join.is_some());
+    if config.chosen.contains(STRICT_KEYS) && !config.strict_keys && !joins {
+        return Err(StartError::Config {
+            text: format!(
+                "the data directory has the key rule single, which requires {STRICT_KEYS} = true; remove that setting"
+            ),
+        });
+    }
+    let sizes = &mut config.database;
+    for (name, count) in
+        [("partition.count", &mut sizes.partition_count), ("bucket.count", &mut sizes.bucket_count)]
+    {
+        if !config.chosen.contains(name) {
+            *count = 1;
+            config.shown.insert(name, count.to_string());
+        }
+    }
+    if !config.chosen.contains("threads.write") {
+        sizes.write_threads = Some(1);
+        config.shown.insert("threads.write", "1".to_owned());
+    }
+    if !config.chosen.contains("partition.key_rule") {
+        set_rule(config, stored);
     }
     Ok(())
+}
+
+/// Replaces the configured key rule, and what it implies for `append.strict_keys`.
+fn set_rule(config: &mut Config, rule: KeyRule) {
+    config.key_rule = rule;
+    config.strict_keys =
+        rule == KeyRule::Single || config.strict_keys && config.chosen.contains(STRICT_KEYS);
+    config.shown.insert("partition.key_rule", rule.name().to_owned());
+    config.shown.insert(STRICT_KEYS, config.strict_keys.to_string());
 }
 
 /// Fails if the database's stored key rule differs from `configured`.
@@ -42,8 +96,7 @@ pub(super) async fn settle_node(
         node.close().await;
         return Err(error);
     }
-    config.key_rule = node.database().key_rule();
-    config.shown.insert("partition.key_rule", config.key_rule.name().to_owned());
+    set_rule(config, node.database().key_rule());
     node.record_key_rule().await;
     Ok(())
 }

@@ -8,9 +8,10 @@ use sierradb_protocol::{KeyRule, PartitionId, Refusal, Value};
 
 use crate::base::errors;
 use crate::serve::handler::append::{self, AppendKey};
+use crate::serve::handler::strict::Lookup;
 use crate::serve::handler::{
     Caller, acl, channel, client, config_get, diagnose, ebackup, ecluster, follow, group, info,
-    look, mistakes, pull, read, removal, seek, system, transaction, write,
+    look, mistakes, pull, read, removal, seek, system, transaction, write, written,
 };
 use crate::serve::session::multi::Multi;
 use crate::serve::session::order::Touches;
@@ -22,6 +23,9 @@ use crate::serve::shared::Shared;
 pub(crate) enum Target {
     /// An append, with its partition key and the partition that it writes to.
     Append(AppendKey, PartitionId),
+    /// A strict write that must first look up streams in other partitions. It runs exclusively, so that the lookup sees
+    /// all earlier appends of its connection and no later one.
+    StrictAppend(AppendKey, PartitionId, Box<Lookup>),
     /// The commands queued since `MULTI`, and the partition of their appends, if any.
     Transaction(Box<Multi>, Option<PartitionId>),
     /// A read of this partition.
@@ -46,7 +50,7 @@ impl Target {
             Self::Read(partition) => Touches::Read(*partition),
             Self::ReadAny => Touches::ReadAny,
             Self::Nothing | Self::Refused(_) => Touches::Nothing,
-            Self::Everything => Touches::Everything,
+            Self::Everything | Self::StrictAppend(..) => Touches::Everything,
         }
     }
 }
@@ -61,9 +65,7 @@ pub(crate) fn target(shared: &Shared, command: &AnyCommand) -> Target {
     match Profile::of(command).scope {
         Scope::AppendToStream(id) => append(AppendKey::of_name(database.key_rule(), id)),
         Scope::AppendToKey(key) => append(AppendKey::Chosen(key)),
-        Scope::Write(it) => {
-            write::key_of(database.key_rule(), it).map_or_else(Target::Refused, append)
-        }
+        Scope::Write(it) => write::target(shared, it).unwrap_or_else(Target::Refused),
         Scope::Stream(id, key) => {
             let (rule, mut name) = (database.key_rule(), id.as_bytes());
             if rule == KeyRule::Braces && mutant!(shared.io, last_brace_taken) {
@@ -104,9 +106,9 @@ pub(crate) fn run(caller: &mut Caller<'_>, command: AnyCommand, target: Target) 
                 follow::partitions(caller, it.subscription, Some(search))
             }),
         AnyCommand::EWrite(command) => match target {
-            Target::Append(key, at) => {
-                mistakes::check_conditions(caller, &command.conditions);
-                write::run(caller, key, at, command)
+            Target::Append(key, at) => write::run(caller, key, at, command, None),
+            Target::StrictAppend(key, at, lookup) => {
+                write::run(caller, key, at, command, Some(lookup))
             }
             Target::Transaction(..)
             | Target::Read(_)
@@ -115,6 +117,7 @@ pub(crate) fn run(caller: &mut Caller<'_>, command: AnyCommand, target: Target) 
             | Target::Everything
             | Target::Refused(_) => misled("EWRITE"),
         },
+        AnyCommand::EWritten(command) => written::run(caller, &command).unwrap_or_else(refused),
         AnyCommand::EGroup(command) => group::run(caller, command, &target),
         AnyCommand::EErase(_) | AnyCommand::ETrim(_) | AnyCommand::ERetain(_) => {
             removal::run(caller, command)

@@ -12,6 +12,7 @@ use uuid::Uuid;
 use crate::base::compute::apart;
 use crate::base::knobs::{LARGE_APPEND_BYTES, LARGE_APPEND_EVENTS};
 use crate::serve::handler::append::{AppendKey, Drafting};
+use crate::serve::handler::strict::Lookup;
 use crate::serve::handler::{Caller, Given};
 use crate::serve::session::{Answer, Reply, Work, reply_to_append};
 use crate::serve::shared::Shared;
@@ -36,7 +37,7 @@ pub(crate) fn append(
     let next_id = draw_ids(caller, drafting, events.iter());
     let size_bytes = events.iter().map(AppendEvent::size_bytes).sum();
     let (shared, user) = (Arc::clone(caller.shared), caller.state.user.clone());
-    start(caller, partition, size_bytes, move || {
+    start(caller, partition, size_bytes, None, move || {
         let streams = || events.iter().map(|event| event.stream_id.detached()).collect();
         let answer = answer.unwrap_or_else(|| Answer::Many(streams()));
         let given = Given::of(&shared, user.as_ref(), key.partition_key(), &events);
@@ -62,14 +63,21 @@ pub(super) fn draw_ids<'a>(
 }
 
 /// Returns work that runs `begin` on another thread to build and queue the append, and then awaits the append's result.
+/// The `lookup` of a strict write runs first.
 pub(super) fn start(
     caller: &Caller<'_>,
     partition: PartitionId,
     size_bytes: usize,
+    lookup: Option<Box<Lookup>>,
     begin: impl FnOnce() -> Result<Begun, Refusal> + Send + 'static,
 ) -> Work {
     let (shared, dialect) = (Arc::clone(caller.shared), caller.state.dialect);
     let future = async move {
+        if let Some(lookup) = lookup
+            && let Err(refusal) = Box::pin(lookup.run(&shared)).await
+        {
+            return refusal.into();
+        }
         match apart(&shared.io, begin).await {
             Ok(begun) => begun.reply(&shared, partition, dialect).await,
             Err(refusal) => refusal.into(),

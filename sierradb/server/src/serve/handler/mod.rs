@@ -33,9 +33,11 @@ mod pull;
 pub(crate) mod read;
 mod removal;
 mod seek;
+mod strict;
 mod system;
 pub(crate) mod transaction;
 mod write;
+mod written;
 
 pub(crate) use caller::Caller;
 pub(crate) use dispatch::{Target, run, target};

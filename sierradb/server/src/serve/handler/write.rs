@@ -11,16 +11,31 @@ use uuid::Uuid;
 
 use super::append::{AppendKey, Drafting};
 use super::large::{self, Begun};
-use super::{Caller, Given};
+use super::strict::{self, Lookup};
+use super::{Caller, Given, Target, mistakes};
 use crate::base::errors;
 use crate::base::knobs::{LARGE_APPEND_BYTES, LARGE_APPEND_EVENTS};
 use crate::serve::session::{Answer, Work};
 use crate::serve::shared::Shared;
 use crate::services::users::User;
 
+/// Returns the data that an `EWRITE` accesses.
+pub(super) fn target(shared: &Shared, command: &EWrite) -> Result<Target, Refusal> {
+    let rule = shared.database.key_rule();
+    let key = key_of(rule, command)?;
+    let partition = shared.database.partition_of_key(key.partition_key());
+    if command.is_strict || shared.config.strict_writes {
+        strict::require_chosen_key(rule, command)?;
+        if let Some(lookup) = Lookup::of(shared, key.partition_key(), command) {
+            return Ok(Target::StrictAppend(key, partition, Box::new(lookup)));
+        }
+    }
+    Ok(Target::Append(key, partition))
+}
+
 /// Returns the partition key of an `EWRITE`. If the request specifies no key, all of its streams must have the same
 /// default key.
-pub(super) fn key_of(rule: KeyRule, command: &EWrite) -> Result<AppendKey, Refusal> {
+fn key_of(rule: KeyRule, command: &EWrite) -> Result<AppendKey, Refusal> {
     match &command.key {
         Some(Key::Uuid(key)) => return Ok(AppendKey::Chosen(*key)),
         Some(Key::Name(name)) => return Ok(AppendKey::of_name(rule, name)),
@@ -38,27 +53,30 @@ pub(super) fn key_of(rule: KeyRule, command: &EWrite) -> Result<AppendKey, Refus
     }
 }
 
-/// Queues an `EWRITE` on its partition.
+/// Queues an `EWRITE` on its partition, after `lookup` if there is one.
 pub(super) fn run(
     caller: &mut Caller<'_>,
     key: AppendKey,
     partition: PartitionId,
     command: EWrite,
+    lookup: Option<Box<Lookup>>,
 ) -> Work {
+    mistakes::check_conditions(caller, &command.conditions);
     let mut drafting = Drafting::of(caller.shared, caller.arrival(), &key);
     if !command.conditions.is_empty() {
         drafting = drafting.without_strict_versioning();
     }
     let size_bytes = size_bytes(&command);
     let write = Write { key, drafting, command };
-    if write.command.events.len() > LARGE_APPEND_EVENTS.get()
+    if lookup.is_some()
+        || write.command.events.len() > LARGE_APPEND_EVENTS.get()
         || size_bytes > LARGE_APPEND_BYTES.get()
     {
         let events = write.command.events.iter().map(|it| &it.event);
         let next_id = large::draw_ids(caller, drafting, events);
         let (shared, user) = (Arc::clone(caller.shared), caller.state.user.clone());
         let begin = move || write.begin(&shared, user.as_ref(), next_id);
-        return large::start(caller, partition, size_bytes, begin);
+        return large::start(caller, partition, size_bytes, lookup, begin);
     }
     match write.begin(caller.shared, caller.state.user.as_ref(), || drafting.event_id(caller.ids)) {
         Ok(Begun { pending, answer, given }) => {
@@ -134,11 +152,11 @@ impl Write {
     }
 }
 
-fn written_streams(command: &EWrite) -> impl Iterator<Item = &StreamId> {
+pub(super) fn written_streams(command: &EWrite) -> impl Iterator<Item = &StreamId> {
     command.events.iter().map(|written| &written.event.stream_id)
 }
 
-fn checked_streams(command: &EWrite) -> impl Iterator<Item = &StreamId> {
+pub(super) fn checked_streams(command: &EWrite) -> impl Iterator<Item = &StreamId> {
     command.conditions.iter().filter_map(|condition| match condition {
         Condition::Stream { stream_id, .. } => Some(stream_id),
         Condition::Absent { .. } => None,

@@ -60,6 +60,7 @@ pub(crate) fn request(command: &AnyCommand, target: &Target, rule: KeyRule) -> L
     let mut line = Line::new();
     line.text("cmd", command.spec().name);
     if let Target::Append(_, partition)
+    | Target::StrictAppend(_, partition, _)
     | Target::Transaction(_, Some(partition))
     | Target::Read(partition) = target
     {

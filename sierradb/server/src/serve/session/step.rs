@@ -12,7 +12,7 @@ use sierradb::Arrival;
 use sierradb_io::{Fut, Mono, TaskName, mutant, mutant_flag};
 use sierradb_net::{Outgoing, ProtocolError};
 use sierradb_protocol::command::{AnyCommand, ClientCommand, Command, Profile, Spec, table};
-use sierradb_protocol::{ErrorCode, ParseError, Refusal, Request, StreamId, Word};
+use sierradb_protocol::{ErrorCode, KeyRule, ParseError, Refusal, Request, StreamId, Word};
 
 use crate::base::clients::Client;
 use crate::base::compute::apart;
@@ -159,13 +159,18 @@ impl Session {
     /// Accepts one request. A long request is parsed on another thread.
     pub(crate) fn request(&mut self, request: &Request<'_>, now: Mono) {
         let name = request.words().next().map(Word::as_bytes).unwrap_or_default();
+        let rule = match mutant!(self.shared.io, key_name_bypasses_rule) {
+            true => KeyRule::WholeName,
+            false => self.shared.database.key_rule(),
+        };
         if request.len() < LONG_REQUEST_WORDS.get() {
-            return self.understood(AnyCommand::parse(request), name, now);
+            return self.understood(AnyCommand::parse_with(request, rule), name, now);
         }
         let (io, name, request) =
             (self.shared.io.clone(), Bytes::copy_from_slice(name), request.kept());
-        let command =
-            async move { apart(&io, move || AnyCommand::parse(&request.request())).await };
+        let command = async move {
+            apart(&io, move || AnyCommand::parse_with(&request.request(), rule)).await
+        };
         self.unread = Some(Unread { command: Box::pin(command), name, received: now });
     }
 
@@ -430,6 +435,7 @@ impl Session {
             self.ran = Some(spec);
             caller.client.runs(spec.name);
         }
+        self.is_alone |= matches!(target, Target::StrictAppend(..));
         let work = handler::run(&mut caller, command, target);
         self.is_closing |= caller.asks_close;
         if self.client.subscriptions() > 0 {

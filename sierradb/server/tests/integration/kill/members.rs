@@ -173,3 +173,13 @@ fn the_last_remaining_node_keeps_the_clusters_bucket_count_and_key_rule() {
     run_at(last.addr, "cluster wait").exits(0);
     assert_eq!(ask(last.addr, "EAPPEND payment-{7} E").text("partition_key"), key);
 }
+
+#[test]
+fn a_joining_node_adopts_the_single_key_rule() {
+    let site = Site::new();
+    let first = site.begin(0, &[FIRST, ("SIERRA_PARTITION_KEY_RULE", "single")]).ready();
+    let second = site.join(1, first.addr);
+    let key = ask(first.addr, "EWRITE w EVENT a E EVENT b E").text("partition_key");
+    assert_eq!(ask(second.addr, "EWRITTEN w").text("partition_key"), key);
+    assert_eq!(ask(second.addr, "EWRITE * EVENT b E EVENT c E").text("partition_key"), key);
+}

@@ -40,7 +40,7 @@ fn error_for_an_option_on_the_wrong_command_suggests_a_working_alternative() {
     let server = TestServer::start();
     let client = &mut server.resp3();
     let key = client.store("EWRITE * KEY k EVENT t E").string("partition_key");
-    let scan_by_key = format!("ESCAN t - + PARTITION_KEY {key}");
+    let read_by_key = format!("EREAD STREAMS t PARTITION_KEY {key} FROM 0");
     for (mistake, hint, remedy) in [
         ("EAPPEND s E TAG x", "; only EWRITE stores tags", "EWRITE * EVENT s E TAG x"),
         (
@@ -53,7 +53,7 @@ fn error_for_an_option_on_the_wrong_command_suggests_a_working_alternative() {
             "; only EWRITE has conditions",
             "EWRITE * CHECK TAG y EVENT s E",
         ),
-        ("ESCAN t - + KEY k", "; only EWRITE and EREAD accept KEY", &scan_by_key),
+        ("ESUB t FROM 0 KEY k", "; a list of streams does not accept KEY", &read_by_key),
         (
             "EWRITE * TAG x EVENT s E",
             "; the options of an event follow",

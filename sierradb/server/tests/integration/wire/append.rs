@@ -66,7 +66,7 @@ fn the_append_examples_of_the_readme_work() {
     assert_eq!(streams, ["stream1", "stream2"]);
     assert_eq!(
         client.refused("EAPPEND orders order-456 OrderCreated PAYLOAD x"),
-        "INVALIDARG unknown option 'OrderCreated' for EAPPEND: expected EVENT_ID, PARTITION_KEY, \
+        "INVALIDARG unknown option 'OrderCreated' for EAPPEND: expected EVENT_ID, KEY, PARTITION_KEY, \
          EXPECTED_VERSION, TIMESTAMP, PAYLOAD or METADATA (an event name with spaces needs quotes); one stream id \
          comes first, then one event name: EAPPEND 'order-456' 'OrderCreated', or EAPPEND 'orders' 'order-456 OrderCreated'"
     );

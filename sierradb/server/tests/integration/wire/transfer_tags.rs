@@ -6,7 +6,7 @@ use sierradb_protocol::Value;
 use crate::process::Outcome;
 use crate::resp::integer;
 use crate::wire::harness::{TestServer, connected};
-use crate::wire::keys::BRACES;
+use crate::wire::keys::{BRACES, SINGLE};
 use crate::wire::transfer::{dump, history, import};
 
 #[test]
@@ -97,4 +97,18 @@ fn rekey_refuses_to_split_a_transaction() {
     let expected = "error: line 2: streams order-{7} and payment-{7} are in one transaction";
     assert!(code == 3 && said.starts_with(expected), "{said}");
     assert_eq!(integer(&new.resp3().call("DBSIZE")), 0);
+}
+
+#[test]
+fn import_needs_rekey_to_enter_the_single_rule_and_can_leave_it() {
+    let (old, single, back) = (TestServer::start(), TestServer::with(SINGLE), TestServer::start());
+    old.resp3().store("EAPPEND a E");
+    old.resp3().store("EAPPEND b E KEY chosen");
+    let Outcome { code, stderr: said, .. } = import(&single, &dump(&old, &[]), &[]);
+    assert!(code != 0 && said.contains("add --rekey"), "{said}");
+    for (from, to) in [(&old, &single), (&single, &back)] {
+        import(to, &dump(from, &[]), &["--rekey"]).exits(0);
+        to.resp3().store("EAPPEND a E EXPECTED_VERSION exists");
+        to.resp3().store("EAPPEND b E EXPECTED_VERSION exists");
+    }
 }

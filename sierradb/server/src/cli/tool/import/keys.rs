@@ -37,17 +37,25 @@ impl Keys {
     }
 
     /// Returns the partition key to store for an event whose key in the input is `key`. Without `--rekey`, returns
-    /// `key` unchanged.
+    /// `key` unchanged, or fails if the server would refuse it.
     pub(super) fn converted(&self, stream: &StreamId, key: Uuid) -> Result<Uuid, String> {
-        if self.converts && rule_of(stream, key).is_some() {
-            return self.default_of(stream);
+        if self.rule == Ok(KeyRule::Single) {
+            let only = self.default_of(stream)?;
+            return (self.converts || key == only).then_some(only).ok_or_else(|| format!("stream {stream} has its own partition key, but the server's key rule is 'single'; add --rekey"));
         }
-        Ok(key)
+        match self.converts.then(|| rule_of(stream, key)).flatten() {
+            // The Python backend names the text in braces as its key.
+            Some(KeyRule::Single) if is_of_python_backend(stream) => {
+                Ok(KeyRule::Braces.key_of(stream.as_bytes()))
+            }
+            Some(_) => self.default_of(stream),
+            None => Ok(key),
+        }
     }
 
     /// Returns a warning if `key` was derived with a different key rule than the server's.
     pub(super) fn warning(&self, stream: &StreamId, key: Uuid) -> Option<String> {
-        let own = *self.rule.as_ref().ok()?;
+        let own = *self.rule.as_ref().ok().filter(|rule| **rule != KeyRule::Single)?;
         let other = rule_of(stream, key).filter(|rule| *rule != own)?;
         // A dump does not show whether a partition key was the default or was passed explicitly, so the advice covers
         // both cases. `--rekey` is wrong for explicit keys: an application that passes `KEY 7` for `order-{7}` would no
@@ -56,6 +64,9 @@ impl Keys {
             KeyRule::Braces => {
                 "If your applications name these keys, nothing needs to change. Otherwise, import into a database with \
                  partition.key_rule = \"braces\""
+            }
+            KeyRule::Single => {
+                "Import into a database created with --key-rule single, or into an empty one with --rekey"
             }
             _ => {
                 "If your applications do not name these keys, import into an empty database with --rekey"
@@ -82,9 +93,12 @@ fn depends_on_rule(stream: &StreamId) -> bool {
     KeyRule::Braces.text(stream.as_bytes()) != stream.as_bytes()
 }
 
-/// Returns the key rule that derives `key` from the stream id. Returns `None` if neither or both rules do, or if the
+/// Returns the key rule that derives `key` from the stream id. Returns `None` if no rule or several rules do, or if the
 /// application is known to pass the key explicitly.
 fn rule_of(stream: &StreamId, key: Uuid) -> Option<KeyRule> {
+    if key == KeyRule::Single.key_of(stream.as_bytes()) {
+        return Some(KeyRule::Single);
+    }
     let mut rules = [KeyRule::WholeName, KeyRule::Braces].into_iter();
     let rule = depends_on_rule(stream)
         .then(|| rules.find(|rule| rule.key_of(stream.as_bytes()) == key))??;

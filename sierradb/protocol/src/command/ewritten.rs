@@ -1,0 +1,68 @@
+//! The `EWRITTEN` command, which finds a stored write by its write id.
+
+use bytes::Bytes;
+
+use crate::args::{Args, Upper};
+use crate::command::arguments::{KEY_NAME, KEY_UUID, encode_key, key_name, key_uuid};
+use crate::command::ewrite::write_id;
+use crate::command::spec::{Argument, ArgumentKind as Kind, BASE, Flag, Spec};
+use crate::command::suggest::{ArgPosition, unknown_option};
+use crate::command::table::AnyCommand;
+use crate::command::words::Words;
+use crate::key::Key;
+use crate::parse_error::ParseError;
+
+pub(super) const SPEC: Spec = Spec {
+    name: "EWRITTEN",
+    arity: -2,
+    flags: &[Flag::ReadOnly],
+    group: "event",
+    since: "0.7.0",
+    summary: "Returns the reply of the stored write with this write id.",
+    examples: &["EWRITTEN request-41 KEY users"],
+    arguments: &[
+        Argument::new("write_id", Kind::String),
+        Argument::new("key", Kind::OneOf(&[KEY_NAME, KEY_UUID])).optional(),
+    ],
+    parse_any: Some(EWritten::parse),
+    ..BASE
+};
+
+const OPTIONS: &[&str] = &["KEY", "PARTITION_KEY"];
+
+/// `EWRITTEN`: returns the reply that a retry of a stored `EWRITE` would get, or null.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct EWritten {
+    /// The id of the write.
+    pub write_id: Bytes,
+    /// The key of the write. It is optional only under [`KeyRule::Single`](crate::KeyRule::Single).
+    pub key: Option<Key>,
+}
+
+impl EWritten {
+    /// Creates the request from its fields.
+    pub fn new(write_id: Bytes, key: Option<Key>) -> Self {
+        Self { write_id, key }
+    }
+
+    fn parse(args: &mut Args<'_>) -> Result<AnyCommand, ParseError> {
+        let mut written = Self::new(write_id(args)?.ok_or(ParseError::NoWriteId)?, None);
+        while let Some(word) = args.next_word() {
+            match Upper::of(&word).as_bytes() {
+                b"KEY" | b"PARTITION_KEY" if written.key.is_some() => {
+                    return Err(ParseError::SecondKey);
+                }
+                b"KEY" => written.key = Some(key_name(args)?),
+                b"PARTITION_KEY" => written.key = Some(key_uuid(args)?),
+                _ => return Err(unknown_option(SPEC.name, OPTIONS, &word, ArgPosition::Elsewhere)),
+            }
+        }
+        Ok(AnyCommand::EWritten(written))
+    }
+
+    pub(crate) fn encode(&self, words: &mut Words) {
+        words.bytes(self.write_id.clone());
+        self.key.iter().for_each(|key| encode_key(key, words));
+    }
+}

@@ -1,0 +1,115 @@
+//! EWRITTEN: finds the first event of a write by its derived id, and rebuilds the write's reply from its transaction.
+
+use std::sync::Arc;
+
+use bytes::{Bytes, BytesMut};
+use sierradb::{EventRecord, ReadRange, Subject};
+use sierradb_net::Encoder;
+use sierradb_protocol::command::EWritten;
+use sierradb_protocol::reply::{AppendedEvent, MultiAppended, Written};
+use sierradb_protocol::{KeyRule, Refusal, StreamId, Value, id};
+use uuid::Uuid;
+
+use super::Caller;
+use crate::base::compute::apart;
+use crate::base::errors;
+use crate::base::event::NANOS_PER_MILLI;
+use crate::base::knobs::LARGE_APPEND_EVENTS;
+use crate::base::limits::WRITTEN_PAGE_BYTES;
+use crate::data::store::Store;
+use crate::serve::session::{Reply, Work};
+use crate::services::users::{Access, User};
+
+/// Starts an `EWRITTEN`.
+pub(super) fn run(caller: &Caller<'_>, command: &EWritten) -> Result<Work, Refusal> {
+    let (shared, dialect) = (Arc::clone(caller.shared), caller.state.dialect);
+    let user = caller.state.user.clone().ok_or(Refusal::NotLoggedIn)?;
+    let key = match (&command.key, shared.database.key_rule()) {
+        (Some(key), rule) => rule.resolve(key).uuid(),
+        (None, rule @ KeyRule::Single) => rule.key_of(b""),
+        (None, _) => return Err(Refusal::WriteKeyMissing),
+    };
+    let first_id = id::event_id_of_write(key, &command.write_id, 0);
+    let partition = Some(shared.database.partition_of_key(key));
+    let future = async move {
+        let write = match find(&shared.database, key, first_id).await {
+            Ok(Some(write)) if may_see(&user, &write) => write,
+            Ok(_) => return Reply::Tree(Value::Null),
+            Err(refusal) => return refusal.into(),
+        };
+        let is_large = write.events.len() > LARGE_APPEND_EVENTS.get();
+        let encode = move || {
+            let mut bytes = BytesMut::new();
+            Written::new(write, true).write_to(&mut Encoder::new(&mut bytes, dialect));
+            Reply::Encoded(bytes)
+        };
+        if is_large { apart(&shared.io, encode).await } else { encode() }
+    };
+    Ok(Work::Read { future: Box::pin(future), partition })
+}
+
+fn may_see(user: &User, write: &MultiAppended) -> bool {
+    let mut streams = write.events.iter().map(|event| event.stream_id.as_bytes());
+    streams.all(|id| user.may(Access::Read, id) || user.may(Access::Write, id))
+}
+
+/// Returns the transaction that begins with the event `first_id`, unless one of its events is trimmed.
+async fn find(
+    database: &Store,
+    key: Uuid,
+    first_id: Uuid,
+) -> Result<Option<MultiAppended>, Refusal> {
+    let partition = database.partition_of_key(key);
+    let first = database.read_event_in(partition, first_id).await.map_err(errors::of_read)?;
+    let Some(first) = first.filter(|event| event.partition_key == key) else { return Ok(None) };
+    let is_part = |event: &EventRecord, sequence| {
+        event.transaction_id == first.transaction_id && event.partition_sequence == sequence
+    };
+    let (mut events, mut next) = (vec![appended(&first)?], first.partition_sequence + 1);
+    let mut page: Vec<EventRecord> = Vec::new();
+    // An event does not tell the length of its transaction, so the pages grow until one has another event.
+    'pages: loop {
+        let range =
+            ReadRange { max_bytes: WRITTEN_PAGE_BYTES, ..ReadRange::from(next, 2 * events.len()) };
+        let visited =
+            database.visit_partition(partition, range, &mut page).await.map_err(errors::of_read)?;
+        for event in page.drain(..) {
+            if !is_part(&event, next) {
+                break 'pages;
+            }
+            events.push(appended(&event)?);
+            next += 1;
+        }
+        if !visited.has_more || visited.events == 0 {
+            break;
+        }
+    }
+    if database.may_have_trims() {
+        let range = ReadRange { end: next + 1, ..ReadRange::from(next, 1) };
+        database
+            .visit_with_trimmed(partition, &Subject::Partition, range, &mut page)
+            .await
+            .map_err(errors::of_read)?;
+        if page.iter().any(|event| is_part(event, next)) {
+            return Ok(None);
+        }
+    }
+    Ok(Some(MultiAppended {
+        partition_key: key,
+        partition_id: partition,
+        first_partition_sequence: first.partition_sequence,
+        last_partition_sequence: next - 1,
+        events,
+    }))
+}
+
+fn appended(event: &EventRecord) -> Result<AppendedEvent, Refusal> {
+    // Copy the stream id, so that the reply does not keep the event's frame in memory.
+    let stream_id = StreamId::from_bytes(Bytes::copy_from_slice(&event.stream_id));
+    Ok(AppendedEvent {
+        event_id: event.event_id,
+        stream_id: stream_id.map_err(|error| errors::internal(&error.to_string()))?,
+        stream_version: event.stream_version,
+        timestamp_ms: event.timestamp_ns / NANOS_PER_MILLI,
+    })
+}
