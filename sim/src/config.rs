@@ -222,6 +222,7 @@ impl DiskSpec {
     /// Returns the parameters for generating the run's keys, streams and events.
     pub fn places(&self) -> PlacesSize {
         PlacesSize {
+            has_single_key: false,
             seed: self.seed,
             partitions: self.partitions,
             keys: self.keys,

@@ -200,7 +200,8 @@ pub fn draw(spec: &mut RunSpec, only: Option<&[RoleKind]>) {
     }
     let mut draw = Prng::new(spec.seed ^ 0x0066_6577);
     let few: Vec<_> = (0..draw.between(1, 2)).map(|_| pick(&mut draw, RoleKind::ALL)).collect();
-    let only = only.or(draw.chance(1, 5).then_some(&few));
+    let single = find::draw_single_key(spec, only);
+    let only = single.as_deref().or(only).or(draw.chance(1, 5).then_some(&few));
     for kind in RoleKind::ALL {
         let mut draw = Prng::new(spec.seed ^ xxh3_64(kind.to_string().as_bytes()));
         let is_drawn = draw.chance(1, 2);

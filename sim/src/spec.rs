@@ -348,6 +348,11 @@ impl RunSpec {
         self.settings.extra.get(KEY_RULE).is_some_and(|rule| rule == "'braces'")
     }
 
+    /// Returns whether all streams share one partition key.
+    pub fn has_single_key(&self) -> bool {
+        self.settings.extra.get(KEY_RULE).is_some_and(|rule| rule == "'single'")
+    }
+
     /// Returns the parameters for generating the run's keys and streams.
     pub fn places(&self) -> PlacesSize {
         PlacesSize {
@@ -359,6 +364,7 @@ impl RunSpec {
             payload_bytes: 0,
             events: 1,
             is_crowded: false,
+            has_single_key: self.has_single_key(),
         }
     }
 

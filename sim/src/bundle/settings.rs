@@ -1,6 +1,6 @@
 //! Reads the original server's settings from a bundle's configuration and manifest.
 
-use sierradb::DatabaseOptions;
+use sierradb::{DatabaseOptions, Feature, Features};
 use sierradb_protocol::KeyRule;
 use sierradb_server::config::{self, Config, ConfigFile, Machine, Sources};
 
@@ -34,8 +34,9 @@ impl Bundle {
 
     pub(super) fn key_rule(&self) -> KeyRule {
         let manifest = self.text("data/manifest").unwrap_or_default();
-        let has_braces = manifest.split_whitespace().any(|word| word == "brace-keys");
-        if has_braces { KeyRule::Braces } else { KeyRule::WholeName }
+        let flag =
+            manifest.split_whitespace().filter_map(Feature::named).find(|it| it.is_key_rule());
+        flag.map(Features::from).unwrap_or_default().key_rule()
     }
 
     /// Returns the configuration of a single server without users that treats requests as the original did.

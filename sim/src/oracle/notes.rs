@@ -45,6 +45,7 @@ impl Notes {
                 b"features",
                 b"enabled-order"
                 | b"enabled-brace-keys"
+                | b"enabled-single-key"
                 | b"enabled-groups"
                 | b"enabled-users"
                 | b"enabled-redaction"
@@ -138,6 +139,7 @@ pub fn check_manifests(stage: &Stage, is_settled: bool) -> Checked {
             machine.launch.get() != Launch::Single && fleet.spec.roles.iter().any(sends_ordered);
         let may_share = may_share_users(&fleet.spec, machine);
         let is_needed = |flag: &String| match flag.as_str() {
+            "single-key" => fleet.spec.has_single_key(),
             "brace-keys" => fleet.spec.has_brace_keys(),
             "order" | "groups" | "redaction" | "trim" if is_new_cluster(&fleet.spec, machine) => {
                 true
@@ -150,6 +152,7 @@ pub fn check_manifests(stage: &Stage, is_settled: bool) -> Checked {
                     || may_share
                     || fleet.spec.has_removals()
                     || fleet.spec.has_brace_keys()
+                    || fleet.spec.has_single_key()
                     || fleet.spec.has_groups()
             }
             _ => may_have_flags,

@@ -3,7 +3,7 @@
 //! The [`writer`] races several connections against each other, while the [`reader`] reads and subscribes. Both
 //! generate their requests from one small [`vocabulary`], so that filters and conditions often match. In a third of the
 //! runs the database derives partition keys from the `{…}` part of stream names. [`keys`] checks that all commands and
-//! nodes apply the database's key rule.
+//! nodes apply the database's key rule, which is `single` in a few runs.
 
 mod keys;
 mod reader;
@@ -13,6 +13,7 @@ mod writer;
 use serde::{Deserialize, Serialize};
 use sierradb_io::Prng;
 use sierradb_io::sim::SimHost;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use self::vocabulary::Vocabulary;
 use self::writer::Writer;
@@ -39,10 +40,19 @@ pub(super) const BUGS: &[Mutant] = &[
     servers(3, "forwarded_conditions_dropped", "a forwarded write loses its conditions", 10),
     servers(1, "last_brace_taken", "a command takes the key from the last braces of a name", 40),
     Mutant { beside: Some(RoleKind::Members), ..server("joiner_keeps_own_rule", "a node that joins keeps its own key rule", 100) },
+    Mutant { beside: Some(RoleKind::Members), ..server("joiner_uses_whole_names", "a node that joins a cluster with a single key uses whole names", 200) },
+    servers(1, "key_name_bypasses_rule", "the name after KEY bypasses the key rule", 40),
+    servers(1, "strict_skips_checked_streams", "a strict write does not look up the streams that it checks", 40),
+    servers(3, "written_without_read_index", "a follower answers EWRITTEN without the read index", 100),
 ];
 
 /// The number of `Race` steps (concurrent writes) and the number of read steps to run while faults are injected.
 const STEPS: (u64, u64) = (14, 14);
+/// The number of `Strict` steps, and of `Recall` steps.
+const KEY_STEPS: usize = 3;
+/// The roles that choose no keys of their own, and can therefore run under the key rule `single`.
+const SINGLE_KEY_ROLES: [RoleKind; 4] =
+    [RoleKind::Find, RoleKind::Members, RoleKind::Order, RoleKind::Service];
 /// The minimum number of reads sent to each member after the faults have ended.
 const CALM_READS: usize = 3;
 
@@ -54,6 +64,10 @@ pub(super) type Step = Seeded<Action>;
 pub enum Action {
     /// Sends pipelined writes on several connections at once. Runs concurrently with the other steps.
     Race,
+    /// Uses one stream id under two keys, once with `STRICT`.
+    Strict,
+    /// Looks up a new and some earlier writes with `EWRITTEN`.
+    Recall,
     /// Reads pages with a filter.
     Read,
     /// Subscribes with a filter.
@@ -66,9 +80,29 @@ pub enum Action {
     LoseIndexes,
 }
 
+/// Gives some runs with one bucket the key rule `single`, if the roles in `only` allow it. Returns the roles of such a
+/// run.
+pub(super) fn draw_single_key(
+    spec: &mut RunSpec,
+    only: Option<&[RoleKind]>,
+) -> Option<Vec<RoleKind>> {
+    let mut draw = Prng::new(xxh3_64_with_seed(b"single-key", spec.seed));
+    let drawn =
+        SINGLE_KEY_ROLES.into_iter().filter(|it| *it == RoleKind::Find || draw.chance(1, 2));
+    let roles = only.map_or_else(|| drawn.collect(), <[_]>::to_vec);
+    let fits =
+        roles.contains(&RoleKind::Find) && roles.iter().all(|it| SINGLE_KEY_ROLES.contains(it));
+    if !fits || spec.settings.buckets > 1 || !draw.chance(1, if only.is_some() { 3 } else { 12 }) {
+        return None;
+    }
+    spec.settings.partitions = 1;
+    spec.settings.extra.insert(KEY_RULE.to_owned(), "'single'".to_owned());
+    Some(roles)
+}
+
 pub(super) fn draw(draw: &mut Prng, spec: &mut RunSpec) -> Vec<Script<Step>> {
     let faults_ms = spec.settings.faults_ms;
-    if draw.chance(1, 3) {
+    if draw.chance(1, 3) && !spec.has_single_key() {
         spec.settings.extra.insert(KEY_RULE.to_owned(), "'braces'".to_owned());
     }
     let mut timed: Vec<_> = (0..STEPS.0).map(|_| (draw.below(faults_ms), Action::Race)).collect();
@@ -79,7 +113,13 @@ pub(super) fn draw(draw: &mut Prng, spec: &mut RunSpec) -> Vec<Script<Step>> {
     timed.sort_by_key(|(at_ms, _)| *at_ms);
     timed.push((faults_ms, Action::Settle));
     timed.extend(draw.chance(1, 3).then_some((faults_ms, Action::LoseIndexes)));
-    vec![seeded(draw, timed)]
+    let mut script = seeded(draw, timed);
+    let draw = &mut Prng::new(xxh3_64_with_seed(b"find-keys", spec.seed));
+    let actions = [Action::Strict, Action::Recall].repeat(KEY_STEPS).into_iter();
+    let timed = actions.map(|action| (draw.below(faults_ms), action)).collect();
+    script.extend(seeded(draw, timed));
+    script.sort_by_key(|it| it.at_ms);
+    vec![script]
 }
 
 pub(super) async fn play(seat: &Seat, script: &[Timed<Step>]) -> Checked {
@@ -94,6 +134,8 @@ pub(super) async fn play(seat: &Seat, script: &[Timed<Step>]) -> Checked {
             match step.action {
                 _ if seat.stage.is_quiet() => break,
                 Action::Race => writer.race(draw).await?,
+                Action::Strict => writer.fork(draw).await?,
+                Action::Recall => writer.recall(draw).await?,
                 Action::Read => reader::read(&words, machine, draw).await?,
                 Action::Follow => reader::follow(&words, machine, draw).await?,
                 Action::Keys => keys::probe(&words, machine, draw).await?,
@@ -103,7 +145,8 @@ pub(super) async fn play(seat: &Seat, script: &[Timed<Step>]) -> Checked {
         Ok::<_, Violation>(())
     };
     let reads = during_faults(&[Action::Read, Action::Follow, Action::Keys]);
-    futures_util::future::try_join(during_faults(&[Action::Race]), reads).await?;
+    let lookups = during_faults(&[Action::Strict, Action::Recall]);
+    futures_util::future::try_join3(during_faults(&[Action::Race]), reads, lookups).await?;
 
     let mut is_alone = false;
     for Timed { step, .. } in script {

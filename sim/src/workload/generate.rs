@@ -49,6 +49,8 @@ pub struct PlacesSize {
     pub events: u64,
     /// Whether some transactions are filled to the size limit with small events.
     pub is_crowded: bool,
+    /// Whether the database has the key rule `single`.
+    pub has_single_key: bool,
 }
 
 /// The separator in the name of a single-event stream: `<first stream of the key>/only-<tag>`.
@@ -155,7 +157,9 @@ impl Places {
         let Some(first) = self.homes.first().filter(|_| draw.chance(1, 12)) else {
             return home.clone();
         };
-        let key = Uuid::from_u128(first.key.as_u128() ^ u128::from(draw.chance(1, 4)));
+        let key = Uuid::from_u128(
+            first.key.as_u128() ^ u128::from(draw.chance(1, 4) && !self.size.has_single_key),
+        );
         Home { key, partition: first.partition, streams: vec![format!("rare-{}", draw.below(4))] }
     }
 
@@ -235,7 +239,9 @@ fn expected(draw: &mut Prng, next: u64) -> Expected {
 fn home(draw: &mut Prng, size: &PlacesSize, number: u32) -> Home {
     let count = draw.between(1, u64::from(size.streams));
     let mut streams: Vec<String> = (0..count).map(|nth| format!("k{number}-s{nth}")).collect();
-    let key = if draw.chance(1, 2) {
+    let key = if size.has_single_key {
+        default_partition_key(b"")
+    } else if draw.chance(1, 2) {
         default_partition_key(streams.first().map_or(&[], |name| name.as_bytes()))
     } else {
         Uuid::from_u128((u128::from(draw.next_u64()) << 64) | u128::from(draw.next_u64()))

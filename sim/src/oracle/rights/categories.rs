@@ -37,7 +37,8 @@ pub const EMPTY_CATEGORIES: [&str; 10] = [
 /// Commands that need neither a login nor a permission.
 pub const ALWAYS_ALLOWED: [&str; 4] = ["auth", "hello", "quit", "reset"];
 
-const READS: &str = "dbsize eall eget epscan epseek epseq eread escan eseek esinfo estreams esver";
+const READS: &str =
+    "dbsize eall eget epscan epseek epseq eread escan eseek esinfo estreams esver ewritten";
 
 /// `-@read` revokes these commands, but `+@read` does not grant them.
 const DELIVERIES: &str = "ebackup|read egroup|read epsub esub psubscribe subscribe";
@@ -103,7 +104,8 @@ pub fn contains(category: &str, name: &str) -> bool {
 
 /// Whether the rule `+@category` grants `name`.
 pub(super) fn grants(category: &str, name: &str) -> bool {
-    let is_new = name.starts_with("eerasure") && !is_listed("all admin", category);
+    let is_new =
+        (name.starts_with("eerasure") || name == "ewritten") && !is_listed("all admin", category);
     contains(category, name) && !is_new && !(category == "read" && is_listed(DELIVERIES, name))
 }
 

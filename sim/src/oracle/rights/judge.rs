@@ -208,7 +208,7 @@ fn denial_in(reply: &Value) -> Option<&str> {
 fn revealed<'a>(name: &str, reply: &'a Value) -> Vec<&'a [u8]> {
     let mut streams = Vec::new();
     match (name, reply) {
-        ("eappend" | "emappend" | "ewrite" | "exec", _) => {}
+        ("eappend" | "emappend" | "ewrite" | "ewritten" | "exec", _) => {}
         ("slowlog|get", Value::Array(entries)) => {
             for entry in entries {
                 if let Value::Array(fields) = entry

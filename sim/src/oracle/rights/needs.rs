@@ -166,7 +166,9 @@ impl User {
     /// Returns the first permission in `needs` that this user lacks.
     pub fn lacks<'a>(&self, needs: &'a [Need]) -> Option<&'a Need> {
         needs.iter().find(|need| !match need {
-            Need::Command(name) => self.may_run(name),
+            Need::Command(name) => {
+                self.may_run(name) || name == "ewritten" && self.may_run("ewrite")
+            }
             Need::Stream(access, stream) => self.may(*access, stream),
             Need::Check(stream) => {
                 self.may(Access::Read, stream) || self.may(Access::Append, stream)

@@ -112,8 +112,10 @@ pub(super) fn key_of(write: &EWrite) -> Result<Uuid, Refusal> {
     let mut streams =
         write.events.iter().map(|it| &it.event.stream_id).chain(checked_streams(&write.conditions));
     let first = streams.next().map_or(&[][..], StreamId::as_bytes);
+    let searches = write.conditions.iter().any(|it| matches!(it, Condition::Absent { .. }));
     match (&write.key, streams.find(|it| it.as_bytes() != first)) {
         (Some(key), _) => Ok(key.uuid()),
+        (None, None) if write.is_strict && searches => Err(Refusal::CheckWithoutKey),
         (None, None) => Ok(default_partition_key(first)),
         (None, Some(second)) => Err(Refusal::DifferentKeys {
             first: Quoted::new(first),
@@ -210,6 +212,9 @@ impl Client<'_> {
         let (Some(append), Ok(_)) = (pending.append.clone(), key_of(write)) else {
             return reply.is_refusal(&key_of(write).err().ok_or_else(|| reply.malformed())?);
         };
+        if write.is_strict && self.is_refused_by_lookup(&append, reply.value)? {
+            return self.not_stored(pending.append.take());
+        }
         let Some(events) = self.judge_outcome(pending, reply)? else { return Ok(()) };
         let repeated = reply.read("repeated", Value::boolean)?;
         // Only a single server must report a first attempt as not `repeated`, because a cluster node may retry a write
@@ -223,6 +228,28 @@ impl Client<'_> {
         fields.push(("repeated", Value::Boolean(repeated)));
         reply.is("append", map(fields))?;
         append.model().check_stored(self.world)
+    }
+
+    /// Returns whether the lookup of a strict write, which precedes its other checks, explains `reply`.
+    fn is_refused_by_lookup(&self, append: &Append, reply: &Value) -> Result<bool, Violation> {
+        let Value::Error { code, text } = reply else { return Ok(false) };
+        self.world.advance()?;
+        let written = append.events.iter().map(|it| &it.stream_id);
+        for id in written.chain(checked_streams(&append.conditions)) {
+            let key = default_partition_key(id.as_bytes());
+            if key == append.key {
+                continue;
+            }
+            if *reply == refused(&Refusal::SecondStream { stream_id: Quoted::new(id.as_bytes()) }) {
+                let first = Source::stream(self.world, id, None).at(self.world, 0);
+                return Ok(!append.attempt.was_stored
+                    && first.is_some_and(|it| it.partition_key == key.as_u128()));
+            }
+            if self.seat.excuses_read(*code, text, false)? {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// Checks that the append's acknowledgement or rejection is correct. Returns the stored events, or `None` if the

@@ -109,7 +109,7 @@ impl Client<'_> {
         if self.session.transaction.is_some() && !runs_at_once {
             return self.queue(pending, &command, reply).map(|()| true);
         }
-        let is_read = matches!(name, Some("ESCAN" | "EALL" | "EREAD" | "EPSUB"));
+        let is_read = matches!(name, Some("ESCAN" | "EALL" | "EREAD" | "EPSUB" | "EWRITTEN"));
         #[deny(
             clippy::wildcard_enum_match_arm,
             reason = "the reply of each new command needs a check"
@@ -137,6 +137,11 @@ impl Client<'_> {
                 self.judge_subscribe(pending, &command, it.filter.clone(), reply)?
             }
             AnyCommand::EWrite(it) => self.judge_write(pending, it, reply)?,
+            AnyCommand::EWritten(it) if it.key.is_none() => {
+                reply.is_refusal(&Refusal::WriteKeyMissing)?
+            }
+            // This role asks only for unused write ids. The role `find` asks for the others.
+            AnyCommand::EWritten(_) => reply.is("written", Value::Null)?,
             AnyCommand::EGroup(it) => self.judge_group(pending, it, reply)?,
             AnyCommand::EErase(_)
             | AnyCommand::EErasure(_)

@@ -19,6 +19,10 @@ use crate::workload::payload::payload;
 /// Once the database has more events than this, generated requests avoid reading the whole log.
 pub(super) const MANY_EVENTS: usize = 1_000;
 
+/// The commands for one stream that accept `KEY`.
+const STREAM_KEY_COMMANDS: [&str; 7] =
+    ["EAPPEND", "EERASE", "ESCAN", "ESEEK", "ESINFO", "ESVER", "ETRIM"];
+
 /// A time that is earlier than the clocks of the servers.
 const EARLY_MS: u64 = 1_700_000_000_000;
 
@@ -75,7 +79,16 @@ impl<'a> Samples<'a> {
         if !self.keeps_key {
             self.choose_key(draw);
         }
-        entry.draw(draw, self)
+        let mut request = entry.draw(draw, self);
+        // A random key has no name, and a request with another key would find no stream.
+        if STREAM_KEY_COMMANDS.contains(&entry.command.name)
+            && let Some(at) = request.iter().position(|it| it == "KEY")
+            && let Some([option, name]) = request.get_mut(at..at + 2)
+            && default_partition_key(name) != self.key
+        {
+            (*option, *name) = ("PARTITION_KEY".into(), self.key.to_string().into());
+        }
+        request
     }
 
     /// Returns the name prefix of the streams that only this actor uses. Their partition keys are derived from their
@@ -295,7 +308,12 @@ impl<'a> Samples<'a> {
             "stream_id" | "prefix" | "tag" if is_removal => format!("{}/none", self.stream),
             "cursor" if is_removal => pick(draw, &["0", "0-3"]).to_owned(),
             "event_id" if is_removal => self.new_event_id(draw).to_string(),
-            "name" if !matches!(entry.command.name, "EREAD" | "EWRITE") => return None,
+            "name"
+                if !matches!(entry.command.name, "EREAD" | "EWRITE" | "EWRITTEN")
+                    && !STREAM_KEY_COMMANDS.contains(&entry.command.name) =>
+            {
+                return None;
+            }
             "stream_id" => self.next_stream(draw, entry),
             "event_name" => pick(draw, &["Created", "Changed", "Gelöscht", "Event0"]).to_owned(),
             "event_id" => match self.stored(draw).filter(|_| !is_append && draw.chance(7, 8)) {
@@ -406,8 +424,8 @@ impl Values for Samples<'_> {
             // Always give metadata to an event without an id, because the ledger uses the metadata to identify the
             // event.
             "metadata" if !self.has_event_id => true,
-            "partition_key" if self.needs_key() => draw.chance(19, 20),
-            "version" | "filter" | "tag" | "text" | "event_name" => draw.chance(1, 3),
+            "partition_key" | "stream_key" if self.needs_key() => draw.chance(19, 20),
+            "strict" | "version" | "filter" | "tag" | "text" | "event_name" => draw.chance(1, 3),
             "key" => self.needs_key() || draw.chance(1, 2),
             "arguments" | "from" | "default" => draw.chance(4, 5),
             _ => draw.chance(1, 2),

@@ -15,6 +15,9 @@ use crate::violation::{Checked, require};
 
 /// Returns the partition key that the database's key rule derives from the stream name.
 pub(super) fn default_key(spec: &RunSpec, name: &str) -> Uuid {
+    if spec.has_single_key() {
+        return default_partition_key(b"");
+    }
     let braced = name.split_once('{').and_then(|(_, rest)| Some(rest.split_once('}')?.0));
     let text = braced.filter(|it| spec.has_brace_keys() && !it.is_empty()).unwrap_or(name);
     default_partition_key(text.as_bytes())
@@ -26,7 +29,13 @@ pub(super) async fn probe(words: &Vocabulary<'_>, machine: usize, draw: &mut Prn
     let (seat, world) = (words.seat, &words.seat.stage.world);
     let Some(mut link) = seat.connect(machine).await else { return Ok(()) };
     let Some(info @ Value::Bulk(_)) = link.ask_line("INFO server").await else { return Ok(()) };
-    let rule = if seat.spec().has_brace_keys() { "braces" } else { "whole-name" };
+    let rule = if seat.spec().has_single_key() {
+        "single"
+    } else if seat.spec().has_brace_keys() {
+        "braces"
+    } else {
+        "whole-name"
+    };
     let found = info_value::<String>(&info, "key_rule:");
     require(found.as_deref() == Some(rule), "keys", "rule", || {
         format!("n{} has the key rule {found:?}, not {rule}", machine + 1)
@@ -39,7 +48,9 @@ pub(super) async fn probe(words: &Vocabulary<'_>, machine: usize, draw: &mut Prn
         let last = floor.saturating_sub(1);
         let lines = [
             format!("ESVER {name}"),
+            format!("ESVER {name} KEY {name}"),
             format!("ESINFO {name}"),
+            format!("ESCAN {name} + - KEY {name} COUNT 1"),
             format!("ESCAN {name} + - COUNT 1"),
             format!("EREAD STREAMS {name} FROM {last} COUNT 1"),
         ];

@@ -1,7 +1,6 @@
 //! The partition keys, streams, event names and tags that the `find` role uses, and random filters built from them.
 
 use sierradb_io::Prng;
-use sierradb_protocol::id::default_partition_key;
 use sierradb_protocol::limits::TIMESTAMP_MAX_MS;
 use sierradb_protocol::{ErrorCode, Filter, Key, PartitionId, Selector, StreamId};
 use uuid::Uuid;
@@ -58,7 +57,7 @@ impl<'a> Vocabulary<'a> {
         };
         let mut named = (seat.spec().seed % 100..).map(|number| {
             let name = format!("t{number}");
-            topic(Some(name.clone()), &name, default_partition_key(name.as_bytes()))
+            topic(Some(name.clone()), &name, keys::default_key(seat.spec(), &name))
         });
         let mut topics: Vec<Topic> = named.by_ref().take(2).collect();
         topics.extend(

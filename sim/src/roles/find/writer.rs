@@ -1,5 +1,7 @@
 //! Sends `EWRITE` on several connections at once, and checks each reply against the log.
 
+mod lookups;
+
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 
@@ -311,6 +313,9 @@ impl<'a> Writer<'a> {
         let Sent { write, attempt, floor, .. } = sent;
         let (stage, world) = (&self.words.seat.stage, &self.words.seat.stage.world);
         let detail = || format!("submission {} got {code} {text}", attempt.op);
+        if write.request.is_strict && self.is_refused_by_lookup(sent, code, text)? {
+            return world.refused(*attempt, &Failure::Busy, text);
+        }
         if matches!(code, ErrorCode::WrongVer | ErrorCode::InvalidArg) {
             let is_known = attempt.was_stored || write.is_conflict;
             require(!is_known, "conditions", "repeat-refused", detail)?;
