@@ -243,7 +243,7 @@ pub const PROMISES: [Promise; 42] = [
     ).counted_by("inspections"),
     promise(
         "P30",
-        "All ordered reads are prefixes of one sequence, in which an append comes after everything that its node had acknowledged or shown",
+        "All ordered reads are prefixes of one sequence, in which an append comes after everything that its node had acknowledged or shown, and after the position of its AFTER",
         &["order"],
         "all",
         &[Everything],

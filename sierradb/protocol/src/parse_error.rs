@@ -133,6 +133,12 @@ pub enum ParseError {
     ReadSources { word: Quoted },
     #[error("invalid cursor {word}: expected 0, or the cursor of an earlier reply")]
     InvalidCursor { word: Quoted },
+    #[error(
+        "invalid AFTER {word}: expected a position of 36 lower-case hexadecimal digits, as WITHPOSITION returns it"
+    )]
+    InvalidAfter { word: Quoted },
+    #[error("{option} works only with {needed}")]
+    OptionNeeds { option: &'static str, needed: &'static str },
     #[error("{option} is missing: it is required, and takes milliseconds since 1970")]
     MissingOption { option: &'static str },
     #[error("invalid PUSH {word}: expected event or message")]
@@ -295,6 +301,8 @@ impl ParseError {
             | Self::InvalidPush { .. }
             | Self::ReadSources { .. }
             | Self::InvalidCursor { .. }
+            | Self::InvalidAfter { .. }
+            | Self::OptionNeeds { .. }
             | Self::MissingOption { .. }
             | Self::InvalidFieldCount { .. }
             | Self::FieldCountMismatch { .. }

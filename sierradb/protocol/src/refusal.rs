@@ -124,6 +124,10 @@ pub enum Refusal {
     )]
     WriteKeyMissing,
     #[error(
+        "the position {position} is beyond the events of this database: it comes from another database, or from before a restore"
+    )]
+    PositionAhead { position: crate::Position },
+    #[error(
         "the leader of bucket {bucket} runs a release without conditions; upgrade all nodes first"
     )]
     OldLeader { bucket: u16 },
@@ -385,6 +389,7 @@ impl Refusal {
             | Self::SecondStream { .. }
             | Self::CheckWithoutKey
             | Self::WriteKeyMissing
+            | Self::PositionAhead { .. }
             | Self::OldLeader { .. }
             | Self::GroupExists { .. }
             | Self::GroupDiffers { .. }

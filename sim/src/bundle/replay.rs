@@ -125,7 +125,7 @@ impl Replay<'_> {
 
     async fn send(&mut self, id: ConnectionId, op: &Op) -> Checked {
         let command = self.values.command(op).expect("the plan has parsed the request");
-        let command = match self.translation.request(op, command) {
+        let command = match self.translation.request(op, command, &self.judge) {
             Ok(command) => command,
             Err(reason) => return self.skip(id, op, reason).await,
         };

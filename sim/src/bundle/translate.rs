@@ -1,9 +1,10 @@
-//! Replaces the values that the original server chose with those of the replay's server: ids, cursors and deliveries.
+//! Replaces the values that the original server chose with those of the replay's server: ids, cursors, positions and
+//! deliveries.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use sierradb_protocol::command::{EGroup, Profile};
+use sierradb_protocol::command::{AllStart, EAllFiltered, EGroup, EWrite, Profile};
 use sierradb_protocol::{AnyCommand, Command, Cursor, Delivery, PartitionId};
 
 use super::compare::acknowledged;
@@ -26,6 +27,7 @@ impl Translation {
         &self,
         op: &Op,
         mut command: AnyCommand,
+        judge: &Judge,
     ) -> Result<AnyCommand, &'static str> {
         let has_succeeded = op.outcome == "ok";
         match &mut command {
@@ -39,6 +41,14 @@ impl Translation {
                     && !op.ids.iter().all(|id| self.ids.contains_key(id.as_bytes())) =>
             {
                 return Err("repeats a write that is not in the record");
+            }
+            AnyCommand::EWrite(EWrite { after: Some(position), .. })
+            | AnyCommand::EAllFiltered(EAllFiltered {
+                start: Some(AllStart::Position(position)),
+                ..
+            }) if has_succeeded => {
+                position.time_ns =
+                    judge.append_time_ns(position.partition.get(), position.sequence).unwrap_or(0);
             }
             AnyCommand::EGroup(
                 EGroup::Ack { group, delivery, next }

@@ -8,11 +8,14 @@
 
 use std::collections::BTreeMap;
 
+use sierradb_protocol::reply::read_positioned;
+use sierradb_protocol::{PartitionId, Position, Value};
+
 use super::ghost::Ghost;
 use super::ledger::Ledger;
 use super::times::LEASE_NS;
 use crate::history::Seen;
-use crate::violation::{Checked, require};
+use crate::violation::{Checked, Violation, require};
 
 /// An event's sort key in ordered reads: its append time, partition and sequence.
 type Key = (u64, u16, u64);
@@ -30,6 +33,28 @@ pub struct Order {
 /// Returns the sort key of a durable event in ordered reads.
 pub(super) fn key(ghost: &Ghost, event: &Seen) -> Key {
     (ghost.timeline().time_of(event.id).unwrap_or(0), event.partition, event.sequence)
+}
+
+/// Returns the position of a durable event.
+pub fn position(ghost: &Ghost, event: &Seen) -> Position {
+    let (time_ns, partition, sequence) = key(ghost, event);
+    Position { time_ns, partition: PartitionId::new(partition), sequence }
+}
+
+/// Returns the entry `position` of a reply about the durable event `id`.
+///
+/// # Errors
+/// Fails if the log gives the event another position.
+pub fn check_position(ghost: &Ghost, id: u128, reply: &Value) -> Result<Position, Violation> {
+    let (told, stored) =
+        (read_positioned(reply), ghost.events().get(&id).map(|it| position(ghost, it)));
+    stored.filter(|_| told == Ok(stored)).ok_or_else(|| {
+        Violation::new(
+            "order",
+            "position",
+            format!("event {id:032x} is at {stored:?}, not {told:?}"),
+        )
+    })
 }
 
 impl Order {

@@ -3,14 +3,18 @@
 //! The [`writer`] and the [`reader`] run concurrently, each choosing its own nodes. The first ordered read of a cluster
 //! enables its feature flags, usually during the faults. [`hidden`] then checks that clients cannot see the notes that
 //! the cluster writes, and [`finale`] runs the checks that require an idle cluster.
+//! The [`traveller`] writes with positions, and the [`browser`] reads from them.
 
+mod browser;
 mod finale;
 mod hidden;
 mod reader;
+mod traveller;
 mod writer;
 
 use serde::{Deserialize, Serialize};
 use sierradb_io::Prng;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use self::reader::Reader;
 use self::writer::Writer;
@@ -27,6 +31,9 @@ pub(super) const BUGS: &[Mutant] = &[
     servers(3, "closed_without_tick", "a leader closes a time that its log does not protect from later leaders", 10),
     servers(3, "new_leader_skips_lease", "a new leader appends at times that its predecessor may have closed", 5),
     servers(5, "forwarded_without_clock", "a node ignores the clock in forwarded appends and their replies", 5),
+    server("timestamp_becomes_position", "the reply to a write takes a client's timestamp for the append time", 10),
+    servers(5, "queued_before_cause", "a write with AFTER is queued before the order clock is raised", 60),
+    server("short_search_splits", "with WHOLE, a search that runs out of work or bytes ends the batch", 30),
     servers(3, "flag_before_confirmation", "a feature is used before all nodes have enabled it", 85),
     servers(3, "notes_counted", "DBSIZE counts the streams of notes", 5),
     Mutant { beside: Some(RoleKind::Backup), ..servers(3, "moment_without_notes", "a backup snapshot does not count notes", 10) },
@@ -37,6 +44,9 @@ pub(super) const BUGS: &[Mutant] = &[
 /// injected.
 const STEPS: (u64, u64) = (10, 16);
 
+/// The number of `Travel` steps, and that of `Browse` steps.
+const POSITION_STEPS: u64 = 5;
+
 pub(super) type Step = Seeded<Action>;
 
 /// The actions of this role.
@@ -45,6 +55,10 @@ pub(super) type Step = Seeded<Action>;
 pub enum Action {
     /// Appends to several buckets in sequence through one node. Runs concurrently with the other steps.
     Chain,
+    /// Writes with `AFTER` through changing nodes, between the `Chain` steps.
+    Travel,
+    /// Reads from the position of an event. Runs concurrently with the other steps.
+    Browse,
     /// Polls for new events, starting shortly before the end of the log.
     Follow,
     /// Reads the next pages of a full replay of the log.
@@ -81,14 +95,32 @@ pub(super) fn draw(draw: &mut Prng, spec: &mut RunSpec) -> Vec<Script<Step>> {
     for (action, one_in) in [(Action::Settle, 1), (Action::Idle, 3), (Action::Outage, 4)] {
         timed.extend(draw.chance(1, one_in).then_some((faults_ms, action)));
     }
-    let script: Script<Step> = seeded(draw, timed);
+    let mut script: Script<Step> = seeded(draw, timed);
     // Add more clock jumps only with more than three nodes, where a node does not replicate every bucket. A node with
     // every bucket learns the other nodes' clocks from its logs, so more jumps would only hide the bug in which a new
     // leader ignores its predecessor's lease.
     if spec.settings.nodes > 3 {
         jump_before_chains(draw, spec, &script);
     }
+    script.extend(draw_positions(spec, first_read_ms));
+    script.sort_by_key(|it| it.at_ms);
     vec![script]
+}
+
+/// Draws the steps that use positions, from a random stream of their own.
+fn draw_positions(spec: &RunSpec, first_read_ms: u64) -> Script<Step> {
+    let draw = &mut Prng::new(xxh3_64_with_seed(b"order.positions", spec.seed));
+    let faults_ms = spec.settings.faults_ms;
+    // The order clocks differ most right after a jump.
+    let jumps = spec.nemesis.iter().filter(|it| matches!(it.act, Act::ClockJump { .. }));
+    let jumps: Vec<u64> = jumps.map(|it| it.at_ms).collect();
+    let mut timed = Vec::new();
+    for _ in 0..POSITION_STEPS {
+        let at_ms = draw.pick(&jumps).copied().unwrap_or_else(|| draw.below(faults_ms));
+        timed.push((at_ms.saturating_sub(draw.below(100)), Action::Travel));
+        timed.push((draw.between(first_read_ms, faults_ms), Action::Browse));
+    }
+    seeded(draw, timed)
 }
 
 /// Schedules a clock jump on a random node at the start of each `Chain` step. The other nodes soon adopt the new time,
@@ -104,17 +136,26 @@ fn jump_before_chains(draw: &mut Prng, spec: &mut RunSpec, script: &[Timed<Step>
 
 pub(super) async fn play(seat: &Seat, script: &[Timed<Step>]) -> Checked {
     let (mut writer, mut reader) = (Writer::new(seat), Reader::new(seat));
+    let steps = |actions: &'static [Action]| {
+        script.iter().filter(move |it| actions.contains(&it.step.action))
+    };
     let writes = async {
-        for Timed { at_ms, step } in script.iter().filter(|it| it.step.action == Action::Chain) {
+        for Timed { at_ms, step } in steps(&[Action::Chain, Action::Travel]) {
             seat.at(*at_ms).await;
-            if !seat.stage.is_quiet() {
-                writer.chain(&mut Prng::new(step.seed)).await?;
+            let draw = &mut Prng::new(step.seed);
+            match step.action {
+                _ if seat.stage.is_quiet() => {}
+                Action::Travel => traveller::travel(seat, draw).await?,
+                _ => writer.chain(draw).await?,
             }
         }
         Ok::<_, Violation>(())
     };
     let reads = async {
-        for Timed { at_ms, step } in script.iter().filter(|it| it.step.action != Action::Chain) {
+        for Timed { at_ms, step } in script
+            .iter()
+            .filter(|it| !matches!(it.step.action, Action::Chain | Action::Travel | Action::Browse))
+        {
             seat.at(*at_ms).await;
             let draw = &mut Prng::new(step.seed);
             seat.does(format_args!("{:?}", step.action));
@@ -123,12 +164,26 @@ pub(super) async fn play(seat: &Seat, script: &[Timed<Step>]) -> Checked {
                 Action::Follow => reader.follow(draw).await?,
                 Action::Replay => reader.replay(draw).await?,
                 Action::Probe => hidden::probe(seat, seat.fleet().member(draw.next_u64())).await?,
-                Action::Chain | Action::Settle | Action::Idle | Action::Outage => {}
+                Action::Chain
+                | Action::Travel
+                | Action::Browse
+                | Action::Settle
+                | Action::Idle
+                | Action::Outage => {}
             }
         }
         Ok(())
     };
-    futures_util::future::try_join(writes, reads).await?;
+    let browses = async {
+        for Timed { at_ms, step } in steps(&[Action::Browse]) {
+            seat.at(*at_ms).await;
+            if !seat.stage.is_quiet() {
+                browser::browse(seat, &mut Prng::new(step.seed)).await?;
+            }
+        }
+        Ok(())
+    };
+    futures_util::future::try_join3(writes, reads, browses).await?;
     drop(writer);
 
     let mut is_alone = false;

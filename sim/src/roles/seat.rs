@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use sierradb_io::sim::SimHost;
 use sierradb_io::{Io, Prng};
-use sierradb_protocol::{ErrorCode, Value};
+use sierradb_protocol::{Command, ErrorCode, Value};
 use tokio::sync::MutexGuard;
 
 use super::link::{Link, words};
@@ -228,6 +228,18 @@ impl Seat {
         matches!(link.ask(hello).await?, Value::Map(_)).then_some(link)
     }
 
+    /// Records the `EAPPEND` of a small event in the ledger. The caller must send it and report its outcome.
+    pub(super) fn submit(&self, key: u32, stream: u32) -> Result<(Command, Awaited), Violation> {
+        let step = self.appends.replace(self.appends.get() + 1);
+        single_append(
+            &self.stage.world,
+            self.number,
+            step,
+            key,
+            EventPlan { stream, expect: Expect::Any, len: 30 },
+        )
+    }
+
     /// Appends a small event to one of the workload's streams, and checks the reply against the model. The link must
     /// have no subscription.
     ///
@@ -239,9 +251,7 @@ impl Seat {
         key: u32,
         stream: u32,
     ) -> Result<Option<Value>, Violation> {
-        let (world, step) = (&self.stage.world, self.appends.replace(self.appends.get() + 1));
-        let plan = EventPlan { stream, expect: Expect::Any, len: 30 };
-        let (command, awaited) = single_append(world, self.number, step, key, plan)?;
+        let (world, (command, awaited)) = (&self.stage.world, self.submit(key, stream)?);
         let Awaited::Append { attempt, .. } = awaited else { return Ok(None) };
         let reply = link.ask(command.to_args()).await;
         let attempt = crate::workload::judge::Attempt { boot: world.disks.boots(), ..attempt };

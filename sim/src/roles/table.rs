@@ -72,6 +72,12 @@ pub fn entries() -> impl Iterator<Item = Entry> {
 }
 
 impl Entry {
+    /// Whether an optional argument is left to the role `order`, which has the checks for it.
+    pub(super) fn is_about_order(self, argument: &Argument) -> bool {
+        matches!(self.command.name, "EALL" | "EGET" | "EREAD" | "EWRITE")
+            && matches!(argument.token, Some("WITHPOSITION" | "AFTER" | "WHOLE"))
+    }
+
     /// Looks up the command and subcommand of `request`.
     pub fn of(request: &[Bytes]) -> Option<Self> {
         let command = find(request.first()?)?;

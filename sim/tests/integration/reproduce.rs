@@ -118,6 +118,7 @@ impl Values for Samples {
             "protover" => "3",
             "offset" => "4096",
             "log_index" => "2",
+            "position" if entry.command.name == "EWRITE" => "000000000000000000000000000000000000",
             "cursor" | "index" | "position" | "default" => "0",
             _ if matches!(argument.kind, ArgumentKind::Integer | ArgumentKind::UnixTime) => "1",
             "stream_id" | "event_name" | "name" | "text" | "prefix" | "partition"
@@ -145,7 +146,9 @@ fn requests() -> Vec<Vec<Bytes>> {
             // `EREAD STREAMS` has no filter, and would take the keywords of one for stream ids.
             let has = |word| request.contains(&Bytes::from(word));
             if has("STREAMS")
-                && ["NAME", "PREFIX", "TAG", "OR", "SINCE", "NOPAYLOAD"].into_iter().any(has)
+                && ["NAME", "PREFIX", "TAG", "OR", "SINCE", "NOPAYLOAD", "WHOLE"]
+                    .into_iter()
+                    .any(has)
             {
                 continue;
             }

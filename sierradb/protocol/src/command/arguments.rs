@@ -56,6 +56,11 @@ pub(super) const TIME: Argument = Argument::new("timestamp", Kind::UnixTime).beh
 
 pub(super) const CURSOR: Argument = Argument::new("cursor", Kind::String);
 
+pub(super) const WITHPOSITION: Argument =
+    Argument::token("WITHPOSITION", "withposition").optional();
+
+pub(super) const WHOLE: Argument = Argument::token("WHOLE", "whole").optional();
+
 pub(super) const WINDOW: Argument = Argument::option("WINDOW", "size", Kind::Integer);
 
 pub(super) const PARTITION: Argument = Argument::new("partition", Kind::String);
@@ -176,6 +181,15 @@ pub(super) fn bounded(
 pub(super) fn cursor(args: &mut Args<'_>) -> Result<Cursor, ParseError> {
     let word = args.word()?;
     Cursor::from_word(&word).ok_or_else(|| ParseError::InvalidCursor { word: Quoted::new(&word) })
+}
+
+/// Turns on the switch of an option that has no value. Fails if the option is repeated.
+pub(super) fn switch_on(switch: &mut bool, option: &'static str) -> Result<(), ParseError> {
+    if std::mem::replace(switch, true) {
+        Err(ParseError::AlreadySpecified { option })
+    } else {
+        Ok(())
+    }
 }
 
 pub(super) fn subscription_id(args: &mut Args<'_>) -> Result<Uuid, ParseError> {

@@ -35,7 +35,16 @@ pub(super) fn parse_condition(args: &mut Args<'_>) -> Result<Condition, ParseErr
     let (mut selector, mut from, mut stream) = (Selector::new(), None, None);
     while let Some(word) = args.peek() {
         let upper = Upper::of(&word);
-        if matches!(upper.as_bytes(), b"CHECK" | b"EVENT" | b"KEY" | b"PARTITION_KEY" | b"STRICT") {
+        if matches!(
+            upper.as_bytes(),
+            b"CHECK"
+                | b"EVENT"
+                | b"KEY"
+                | b"PARTITION_KEY"
+                | b"STRICT"
+                | b"WITHPOSITION"
+                | b"AFTER"
+        ) {
             break;
         }
         args.word()?;

@@ -1,7 +1,9 @@
 //! The `EALL` command, which pages through the events of all partitions.
 
-use crate::args::{Args, Upper, set_once};
-use crate::command::arguments::{BLOCK, BYTES, COUNT, CURSOR, ReadLimits, cursor};
+use crate::args::{Args, Upper};
+use crate::command::arguments::{
+    BLOCK, BYTES, COUNT, CURSOR, ReadLimits, WHOLE, WITHPOSITION, cursor, switch_on,
+};
 use crate::command::filter_options::{FILTER, FilterOptions, encode_filter};
 use crate::command::spec::{Argument, BASE, Flag, Spec};
 use crate::command::suggest::{ArgPosition, unknown_option};
@@ -11,6 +13,7 @@ use crate::cursor::Cursor;
 use crate::filter::Filter;
 use crate::limits::SCAN_COUNT_DEFAULT;
 use crate::parse_error::ParseError;
+use crate::position::Position;
 
 pub(super) const SPEC: Spec = Spec {
     name: "EALL",
@@ -22,11 +25,14 @@ pub(super) const SPEC: Spec = Spec {
     examples: &[
         "EALL 0 COUNT 500",
         "EALL 0 ORDERED COUNT 500",
+        "EALL LATEST ORDERED WITHPOSITION WHOLE BLOCK 4000",
         "EALL 0 PREFIX order- NAME OrderPlaced OR TAG urgent",
     ],
     arguments: &[
         CURSOR,
         Argument::token("ORDERED", "ordered").optional(),
+        WITHPOSITION,
+        WHOLE,
         FILTER,
         COUNT,
         BYTES,
@@ -35,6 +41,21 @@ pub(super) const SPEC: Spec = Spec {
     parse_any: Some(EAll::parse),
     ..BASE
 };
+
+const OPTIONS: &[&str] = &[
+    "ORDERED",
+    "WITHPOSITION",
+    "WHOLE",
+    "NAME",
+    "PREFIX",
+    "TAG",
+    "OR",
+    "SINCE",
+    "NOPAYLOAD",
+    "COUNT",
+    "BYTES",
+    "BLOCK",
+];
 
 /// `EALL`: reads the events of all partitions, one page at a time.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -53,7 +74,7 @@ pub struct EAllOrdered {
     pub all: EAll,
 }
 
-/// `EALL` with a filter, `BYTES` or `BLOCK`.
+/// `EALL` with any argument besides a cursor, `ORDERED` and `COUNT`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct EAllFiltered {
@@ -67,18 +88,53 @@ pub struct EAllFiltered {
     pub bytes: Option<u64>,
     /// How long to wait for the first event, in milliseconds. With 0 the wait has no limit, and with `None` there is no wait.
     pub block_ms: Option<u64>,
+    /// The start of the read, which replaces the cursor of `all`.
+    pub start: Option<AllStart>,
+    /// Whether each event ends with its position. It needs `is_ordered`.
+    pub with_position: bool,
+    /// Whether the reply never ends inside a transaction. It needs `is_ordered`.
+    pub is_whole: bool,
+}
+
+/// A start of `EALL` other than a cursor.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum AllStart {
+    /// The current ends of the partitions.
+    Latest,
+    /// The position of an event, which the read leaves out. It needs an ordered read.
+    Position(Position),
 }
 
 impl EAllFiltered {
     /// Creates an unordered read that does not block.
     pub fn new(all: EAll, filter: Filter) -> Self {
-        Self { all, filter, is_ordered: false, bytes: None, block_ms: None }
+        Self {
+            all,
+            filter,
+            is_ordered: false,
+            bytes: None,
+            block_ms: None,
+            start: None,
+            with_position: false,
+            is_whole: false,
+        }
     }
 
     pub(crate) fn encode(&self, words: &mut Words) {
-        self.all.encode(words);
+        match self.start {
+            Some(AllStart::Latest) => words.keyword("LATEST"),
+            Some(AllStart::Position(position)) => words.text(position),
+            None => words.text(&self.all.cursor),
+        }
+        words.option("COUNT", self.all.count);
         if self.is_ordered {
             words.keyword("ORDERED");
+        }
+        if self.with_position {
+            words.keyword("WITHPOSITION");
+        }
+        if self.is_whole {
+            words.keyword("WHOLE");
         }
         encode_filter(&self.filter, words);
         words.option("BYTES", self.bytes);
@@ -105,50 +161,51 @@ impl EAll {
     }
 
     fn parse(args: &mut Args<'_>) -> Result<AnyCommand, ParseError> {
-        let cursor = cursor(args)?;
-        let (mut limits, mut filter, mut ordered) =
-            (ReadLimits::default(), FilterOptions::default(), None);
+        let start = args.peek().and_then(|word| match word.eq_ignore_ascii_case(b"LATEST") {
+            true => Some(AllStart::Latest),
+            false => Position::from_word(&word).map(AllStart::Position),
+        });
+        let cursor =
+            if start.is_some() { args.word().map(|_| Cursor::default()) } else { cursor(args) }?;
+        let mut read = EAllFiltered::new(Self { cursor, count: None }, Filter::default());
+        let (mut limits, mut filter) = (ReadLimits::default(), FilterOptions::default());
         while let Some(word) = args.next_word() {
-            let upper = Upper::of(&word);
-            let option = upper.as_bytes();
-            if option == b"ORDERED" {
-                set_once(&mut ordered, "ORDERED", ())?;
-            } else if !limits.take(option, args)? && !filter.take(option, args)? {
-                let expected = &[
-                    "ORDERED",
-                    "NAME",
-                    "PREFIX",
-                    "TAG",
-                    "OR",
-                    "SINCE",
-                    "NOPAYLOAD",
-                    "COUNT",
-                    "BYTES",
-                    "BLOCK",
-                ];
-                return Err(unknown_option(
-                    args.command(),
-                    expected,
-                    &word,
-                    ArgPosition::Elsewhere,
-                ));
+            match Upper::of(&word).as_bytes() {
+                b"ORDERED" => switch_on(&mut read.is_ordered, "ORDERED")?,
+                b"WITHPOSITION" => switch_on(&mut read.with_position, "WITHPOSITION")?,
+                b"WHOLE" => switch_on(&mut read.is_whole, "WHOLE")?,
+                option if limits.take(option, args)? || filter.take(option, args)? => {}
+                _ => return Err(unknown_option(SPEC.name, OPTIONS, &word, ArgPosition::Elsewhere)),
             }
         }
         let (ReadLimits { count, bytes, block_ms }, filter) = (limits, filter.finish()?);
-        let all = Self { cursor, count };
-        if !filter.is_empty() || bytes.is_some() || block_ms.is_some() {
-            let is_ordered = ordered.is_some();
+        read.all.count = count;
+        let of_order = [
+            (matches!(start, Some(AllStart::Position(_))), "a position"),
+            (read.with_position, "WITHPOSITION"),
+            (read.is_whole, "WHOLE"),
+        ];
+        let of_order =
+            of_order.into_iter().find_map(|(is_given, option)| is_given.then_some(option));
+        if let Some(option) = of_order.filter(|_| !read.is_ordered) {
+            return Err(ParseError::OptionNeeds { option, needed: "ORDERED" });
+        }
+        if !filter.is_empty()
+            || bytes.or(block_ms).is_some()
+            || start.is_some()
+            || of_order.is_some()
+        {
             return Ok(AnyCommand::EAllFiltered(EAllFiltered {
-                all,
                 filter,
-                is_ordered,
                 bytes,
                 block_ms,
+                start,
+                ..read
             }));
         }
-        Ok(match ordered {
-            Some(()) => AnyCommand::EAllOrdered(EAllOrdered { all }),
-            None => Command::EAll(all).into(),
+        Ok(match read.is_ordered {
+            true => AnyCommand::EAllOrdered(EAllOrdered { all: read.all }),
+            false => Command::EAll(read.all).into(),
         })
     }
 

@@ -2,8 +2,8 @@
 
 use crate::args::{Args, Upper};
 use crate::command::arguments::{
-    BLOCK, BYTES, COUNT, FROM, KEY_NAME, KEY_UUID, PARTITION_KEY, ReadLimits, STREAM_ID, key_name,
-    key_uuid,
+    BLOCK, BYTES, COUNT, FROM, KEY_NAME, KEY_UUID, PARTITION_KEY, ReadLimits, STREAM_ID, WHOLE,
+    key_name, key_uuid, switch_on,
 };
 use crate::command::epsub::EPSub;
 use crate::command::eread_filtered::{EReadFiltered, FilteredSources, key_start};
@@ -47,6 +47,7 @@ pub(super) const SPEC: Spec = Spec {
             ]),
         ),
         FROM,
+        WHOLE,
         FILTER,
         COUNT,
         BYTES,
@@ -81,7 +82,7 @@ impl ERead {
     fn parse(args: &mut Args<'_>) -> Result<AnyCommand, ParseError> {
         let mut sources = Sources::parse(args)?;
         let (mut limits, mut filter) = (ReadLimits::default(), FilterOptions::default());
-        let mut has_from = false;
+        let (mut has_from, mut is_whole) = (false, false);
         while let Some(word) = args.next_word() {
             match Upper::of(&word).as_bytes() {
                 b"FROM" if has_from => return Err(ParseError::AlreadySpecified { option: "FROM" }),
@@ -89,6 +90,7 @@ impl ERead {
                     sources.parse_from(args)?;
                     has_from = true;
                 }
+                b"WHOLE" => switch_on(&mut is_whole, sources.for_key("WHOLE")?)?,
                 option => {
                     let takes_filter = !matches!(sources, Sources::Streams(_));
                     if !(limits.take(option, args)? || takes_filter && filter.take(option, args)?) {
@@ -107,7 +109,14 @@ impl ERead {
             Sources::Partitions(partitions) => FilteredSources::Partitions(partitions),
             Sources::Key(key, from) => FilteredSources::Key { key, from },
         };
-        Ok(AnyCommand::EReadFiltered(EReadFiltered { sources, filter, count, bytes, block_ms }))
+        Ok(AnyCommand::EReadFiltered(EReadFiltered {
+            sources,
+            filter,
+            count,
+            bytes,
+            block_ms,
+            is_whole,
+        }))
     }
 
     pub(crate) fn encode(&self, words: &mut Words) {
@@ -175,12 +184,35 @@ impl Sources {
         Ok(())
     }
 
+    /// Returns `option`, or an error unless the request reads a key.
+    fn for_key(&self, option: &'static str) -> Result<&'static str, ParseError> {
+        match self {
+            Self::Key(..) => Ok(option),
+            Self::Streams(_) | Self::Partitions(_) => {
+                Err(ParseError::OptionNeeds { option, needed: "EREAD KEY or EREAD PARTITION_KEY" })
+            }
+        }
+    }
+
     /// Returns the error for a `word` that is not a valid option for this form of `EREAD`.
     fn unexpected(&self, word: &[u8]) -> ParseError {
         let expected: &[&str] = match (self, filter_option(Upper::of(word).as_bytes())) {
             (Self::Streams(_), Some(option)) => return ParseError::FilterWithStreams { option },
             (Self::Streams(_), None) => &["FROM", "COUNT", "BYTES", "BLOCK"],
-            (Self::Partitions(_) | Self::Key(..), _) => &[
+            (Self::Key(..), _) => &[
+                "FROM",
+                "WHOLE",
+                "NAME",
+                "PREFIX",
+                "TAG",
+                "OR",
+                "SINCE",
+                "NOPAYLOAD",
+                "COUNT",
+                "BYTES",
+                "BLOCK",
+            ],
+            (Self::Partitions(_), _) => &[
                 "FROM",
                 "NAME",
                 "PREFIX",

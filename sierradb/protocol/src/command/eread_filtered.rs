@@ -27,6 +27,8 @@ pub struct EReadFiltered {
     pub bytes: Option<u64>,
     /// How long to wait for the first event, in milliseconds. With 0 the wait has no limit, and with `None` there is no wait.
     pub block_ms: Option<u64>,
+    /// Whether the reply never ends inside a transaction. It needs [`FilteredSources::Key`].
+    pub is_whole: bool,
 }
 
 /// The events that an [`EReadFiltered`] searches.
@@ -47,7 +49,7 @@ pub enum FilteredSources {
 impl EReadFiltered {
     /// Creates a read that has the default limits and does not block.
     pub fn new(sources: FilteredSources, filter: Filter) -> Self {
-        Self { sources, filter, count: None, bytes: None, block_ms: None }
+        Self { sources, filter, count: None, bytes: None, block_ms: None, is_whole: false }
     }
 
     /// Returns the requested `COUNT`, or the default if none was given.
@@ -69,6 +71,9 @@ impl EReadFiltered {
             }
         };
         words.option("FROM", is_latest.then_some("LATEST"));
+        if self.is_whole {
+            words.keyword("WHOLE");
+        }
         encode_filter(&self.filter, words);
         words.option("COUNT", self.count);
         words.option("BYTES", self.bytes);

@@ -2,10 +2,10 @@
 
 use bytes::Bytes;
 
-use crate::args::{Args, Upper};
+use crate::args::{Args, Upper, set_once};
 use crate::command::arguments::{
     EVENT_ID, EVENT_NAME, EXPECTED_VERSION, KEY_NAME, KEY_UUID, METADATA, PAYLOAD, STREAM_ID,
-    TIMESTAMP, encode_key, key_name, key_uuid,
+    TIMESTAMP, WITHPOSITION, encode_key, key_name, key_uuid, switch_on,
 };
 use crate::command::check::{CHECK, encode_condition, parse_condition};
 use crate::command::event_options::{AppendEvent, EventOptions, Keyword, event_name};
@@ -18,6 +18,7 @@ use crate::filter::{Condition, FilterError};
 use crate::key::Key;
 use crate::limits::{CONDITIONS_MAX, TAGS_MAX, WRITE_ID_MAX_BYTES};
 use crate::parse_error::ParseError;
+use crate::position::Position;
 use crate::quote::Quoted;
 use crate::stream_id::StreamId;
 
@@ -36,6 +37,8 @@ pub(super) const SPEC: Spec = Spec {
     arguments: &[
         Argument::new("write_id", Kind::String),
         Argument::token("STRICT", "strict").optional(),
+        WITHPOSITION,
+        Argument::option("AFTER", "position", Kind::String),
         Argument::new("key", Kind::OneOf(&[KEY_NAME, KEY_UUID])).optional(),
         CHECK,
         Argument::new(
@@ -59,7 +62,8 @@ pub(super) const SPEC: Spec = Spec {
 };
 
 /// The keywords that start a clause of an `EWRITE` request.
-const CLAUSES: &[&str] = &["STRICT", "KEY", "PARTITION_KEY", "CHECK", "EVENT"];
+const CLAUSES: &[&str] =
+    &["STRICT", "WITHPOSITION", "AFTER", "KEY", "PARTITION_KEY", "CHECK", "EVENT"];
 
 /// The keywords that may follow an event name in an `EWRITE` request.
 const EVENT_OPTIONS: &[&str] =
@@ -81,6 +85,10 @@ pub struct EWrite {
     /// Whether the server refuses the write if it searches events without a chosen key, or if one of its streams exists
     /// under its default key while the write has another key.
     pub is_strict: bool,
+    /// Whether the reply ends with the position of the last event.
+    pub with_position: bool,
+    /// A position that the positions of the events must follow.
+    pub after: Option<Position>,
 }
 
 /// One event of an [`EWrite`].
@@ -101,7 +109,15 @@ impl EWrite {
         conditions: Vec<Condition>,
         events: Vec<WriteEvent>,
     ) -> Self {
-        Self { write_id, key, conditions, events, is_strict: false }
+        Self {
+            write_id,
+            key,
+            conditions,
+            events,
+            is_strict: false,
+            with_position: false,
+            after: None,
+        }
     }
 
     /// Returns whether the write is safe to retry, which is the case if it has a write id or every event has an event
@@ -121,13 +137,23 @@ impl EWrite {
                 b"KEY" | b"PARTITION_KEY" if write.key.is_some() => {
                     return Err(ParseError::SecondKey);
                 }
-                b"STRICT" if !write.events.is_empty() || !write.conditions.is_empty() => {
-                    return Err(ParseError::LateWriteOption { option: "STRICT" });
+                b"STRICT" => {
+                    write.refuse_late("STRICT")?;
+                    switch_on(&mut write.is_strict, "STRICT")?;
                 }
-                b"STRICT" if write.is_strict => {
-                    return Err(ParseError::AlreadySpecified { option: "STRICT" });
+                b"WITHPOSITION" => {
+                    write.refuse_late("WITHPOSITION")?;
+                    switch_on(&mut write.with_position, "WITHPOSITION")?;
                 }
-                b"STRICT" => write.is_strict = true,
+                b"AFTER" => {
+                    write.refuse_late("AFTER")?;
+                    let fault = |word| ParseError::InvalidAfter { word };
+                    set_once(
+                        &mut write.after,
+                        "AFTER",
+                        args.read("AFTER", Position::from_word, fault)?,
+                    )?;
+                }
                 b"KEY" => write.key = Some(key_name(args)?),
                 b"PARTITION_KEY" => write.key = Some(key_uuid(args)?),
                 b"CHECK" if write.conditions.len() == CONDITIONS_MAX => {
@@ -143,6 +169,14 @@ impl EWrite {
             return Err(ParseError::MissingEvent);
         }
         Ok(AnyCommand::EWrite(write))
+    }
+
+    fn refuse_late(&self, option: &'static str) -> Result<(), ParseError> {
+        if self.events.is_empty() && self.conditions.is_empty() {
+            Ok(())
+        } else {
+            Err(ParseError::LateWriteOption { option })
+        }
     }
 
     fn add_event(&mut self, event: WriteEvent) -> Result<(), ParseError> {
@@ -179,6 +213,10 @@ impl EWrite {
         if self.is_strict {
             words.keyword("STRICT");
         }
+        if self.with_position {
+            words.keyword("WITHPOSITION");
+        }
+        words.option("AFTER", self.after);
         self.key.iter().for_each(|key| encode_key(key, words));
         self.conditions.iter().for_each(|condition| encode_condition(condition, words));
         for WriteEvent { event, tags } in &self.events {

@@ -3,7 +3,9 @@
 use bytes::Bytes;
 
 use crate::args::{Args, Upper};
-use crate::command::arguments::{KEY_NAME, KEY_UUID, encode_key, key_name, key_uuid};
+use crate::command::arguments::{
+    KEY_NAME, KEY_UUID, WITHPOSITION, encode_key, key_name, key_uuid, switch_on,
+};
 use crate::command::ewrite::write_id;
 use crate::command::spec::{Argument, ArgumentKind as Kind, BASE, Flag, Spec};
 use crate::command::suggest::{ArgPosition, unknown_option};
@@ -23,12 +25,13 @@ pub(super) const SPEC: Spec = Spec {
     arguments: &[
         Argument::new("write_id", Kind::String),
         Argument::new("key", Kind::OneOf(&[KEY_NAME, KEY_UUID])).optional(),
+        WITHPOSITION,
     ],
     parse_any: Some(EWritten::parse),
     ..BASE
 };
 
-const OPTIONS: &[&str] = &["KEY", "PARTITION_KEY"];
+const OPTIONS: &[&str] = &["KEY", "PARTITION_KEY", "WITHPOSITION"];
 
 /// `EWRITTEN`: returns the reply that a retry of a stored `EWRITE` would get, or null.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -38,12 +41,14 @@ pub struct EWritten {
     pub write_id: Bytes,
     /// The key of the write. It is optional only under [`KeyRule::Single`](crate::KeyRule::Single).
     pub key: Option<Key>,
+    /// Whether the reply ends with the position of the last event.
+    pub with_position: bool,
 }
 
 impl EWritten {
     /// Creates the request from its fields.
     pub fn new(write_id: Bytes, key: Option<Key>) -> Self {
-        Self { write_id, key }
+        Self { write_id, key, with_position: false }
     }
 
     fn parse(args: &mut Args<'_>) -> Result<AnyCommand, ParseError> {
@@ -55,6 +60,7 @@ impl EWritten {
                 }
                 b"KEY" => written.key = Some(key_name(args)?),
                 b"PARTITION_KEY" => written.key = Some(key_uuid(args)?),
+                b"WITHPOSITION" => switch_on(&mut written.with_position, "WITHPOSITION")?,
                 _ => return Err(unknown_option(SPEC.name, OPTIONS, &word, ArgPosition::Elsewhere)),
             }
         }
@@ -64,5 +70,8 @@ impl EWritten {
     pub(crate) fn encode(&self, words: &mut Words) {
         words.bytes(self.write_id.clone());
         self.key.iter().for_each(|key| encode_key(key, words));
+        if self.with_position {
+            words.keyword("WITHPOSITION");
+        }
     }
 }

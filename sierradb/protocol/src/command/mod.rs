@@ -83,13 +83,13 @@ pub use client::{
 pub use command_query::CommandQuery;
 pub use config::ConfigQuery;
 pub use eack::EAck;
-pub use eall::{EAll, EAllFiltered, EAllOrdered};
+pub use eall::{AllStart, EAll, EAllFiltered, EAllOrdered};
 pub use eappend::EAppend;
 pub use ebackup::EBackup;
 pub use ecluster::ECluster;
 pub use eerase::{EErase, EraseTarget};
 pub use eerasure::{EErasure, ErasureCursor};
-pub use eget::EGet;
+pub use eget::{EGet, EGetPositioned};
 pub use egroup::{EGroup, GroupCreate, GroupRead, RetryStream};
 pub use emappend::EMAppend;
 pub use entry::{ALL_CATEGORIES, CATEGORIES, Entry};

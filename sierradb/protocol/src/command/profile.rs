@@ -112,7 +112,9 @@ impl<'a> Profile<'a> {
                 stream_id: it.events.first().map(|it| &it.event.stream_id),
                 ..Self::new(Scope::Write(it), Needs::WriteAndCheck(it))
             },
-            AnyCommand::EWritten(_) => Self::read(Needs::Nothing, None),
+            AnyCommand::EWritten(_) | AnyCommand::EGetPositioned(_) => {
+                Self::read(Needs::Nothing, None)
+            }
             AnyCommand::EScanFields(it) => Self::stream(&it.scan.stream_id, it.scan.partition_key),
             AnyCommand::EAllOrdered(_) => Self::read(READ_ALL, None),
             AnyCommand::EAllFiltered(it) => Self::read(Needs::Filter(&it.filter), it.block_ms),

@@ -26,7 +26,7 @@ use crate::command::ebackup::{self, EBackup};
 use crate::command::ecluster::{self, ECluster};
 use crate::command::eerase::{self, EErase};
 use crate::command::eerasure::{self, EErasure};
-use crate::command::eget::{self, EGet};
+use crate::command::eget::{self, EGet, EGetPositioned};
 use crate::command::egroup::{self, EGroup};
 use crate::command::emappend::{self, EMAppend};
 use crate::command::epscan::{self, EPScan};
@@ -178,7 +178,10 @@ commands! {
         EErasure(EErasure),
     };
     /// Read an event by id.
-    EGet(EGet) = eget::SPEC;
+    EGet(EGet) = eget::SPEC, added {
+        /// Read an event by id, with its position.
+        EGetPositioned(EGetPositioned),
+    };
     = egroup::SPEC, added {
         /// Manage consumer groups and read from them.
         EGroup(EGroup),

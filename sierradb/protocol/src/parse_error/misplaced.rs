@@ -38,6 +38,11 @@ const HINTS: &[(&[&str], &[&str], &str)] = &[
     (&["EGROUP READ"], FILTER, "a group gets its filter from EGROUP CREATE"),
     (&["EGROUP READ"], &["FROM", "LEASE", "TRIES"], "a group gets this option from EGROUP CREATE"),
     (&["EGROUP CREATE"], &["COUNT", "BLOCK", "FIELDS"], "workers give this option to EGROUP READ"),
+    (
+        &["ESCAN", "EPSCAN", "EREAD"],
+        &["WITHPOSITION"],
+        "to read positions, use EALL with ORDERED, or EGET",
+    ),
     (&["ESCAN", "EPSCAN"], &["BLOCK"], "to wait for new events, use EREAD"),
     (&["EREAD", "EALL", "ESUB", "EPSUB"], &["REV"], "only ESCAN and EPSCAN read backwards"),
     (

@@ -19,6 +19,7 @@ mod group;
 mod hello;
 mod info;
 mod page;
+mod positioned;
 mod pull;
 mod push;
 mod removal;
@@ -40,6 +41,7 @@ pub use group::{GroupBatch, GroupInfo, GroupPartition, ParkedStream, write_group
 pub use hello::HelloReply;
 pub use info::{InfoSelection, InfoText};
 pub use page::PageHead;
+pub use positioned::{read_positioned, write_positioned};
 pub use pull::{
     EventPage, ListedStream, PulledEvents, StreamInfo, StreamPage, read_ahead, write_listed_stream,
     write_stream_page_head,

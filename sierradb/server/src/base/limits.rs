@@ -274,6 +274,9 @@ pub const IMPORT_WINDOW_BYTES: usize = 4 << 20;
 /// A filtered read searches for this many milliseconds, and then replies with the position that it has reached.
 pub(crate) const SEARCH_TIME_MS: u64 = 1_000;
 
+/// The factor by which a search from the end of a partition widens its steps while it finds nothing.
+pub(crate) const SPAN_GROWTH: u64 = 8;
+
 /// How long a blocking `EALL ORDERED` pauses after an attempt that made no progress although newer events exist. The
 /// pause prevents a busy loop while the global order of those events is not final.
 pub(crate) const ORDERED_RETRY_PAUSE: Duration = Duration::from_millis(10);

@@ -2,6 +2,7 @@
 //!
 //! [`store`] forwards appends and reads, and [`coordinator`] runs the requests of services on the leader of a bucket.
 //! [`member`] starts the cluster node, and uses the RESP client in [`peer`] to ask for admission.
+//! [`positions`] and [`whole`] combine reads of the store to find positions and the ends of transactions.
 
 pub(crate) mod client_port;
 pub(crate) mod coordinator;
@@ -9,4 +10,6 @@ pub(crate) mod marker;
 pub(crate) mod member;
 pub(crate) mod node_key;
 pub(crate) mod peer;
+pub(crate) mod positions;
 pub(crate) mod store;
+pub(crate) mod whole;

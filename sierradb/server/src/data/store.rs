@@ -8,6 +8,8 @@
 //! [`Store::local`] gives the local database, for statistics and the like. It never consults another node, so it must not be
 //! used for a read that has to be linearizable.
 
+use std::ops::Range;
+
 use sierradb::backup::{BackupError, Frames, LogPlace, Moment, Origin};
 use sierradb::note::NoteStream;
 use sierradb::{
@@ -20,6 +22,7 @@ use sierradb_io::NodeId;
 use sierradb_protocol::{KeyRule, PartitionId, Refusal, StreamId};
 use uuid::Uuid;
 
+use crate::base::knobs::{SUBSCRIPTION_BATCH_BYTES, SUBSCRIPTION_BATCH_EVENTS};
 use crate::base::{errors, prose};
 
 /// The local database and, in a cluster, its node.
@@ -418,6 +421,37 @@ impl Store {
             return Ok(here);
         }
         Box::pin(node.search(partition, search, range)).await
+    }
+
+    /// Counts the trimmed events among `sequences`. The result does not depend on `search`, which only saves reading.
+    pub(crate) async fn count_trimmed(
+        &self,
+        partition: PartitionId,
+        search: &Search,
+        sequences: Range<u64>,
+    ) -> Result<u64, ReadError> {
+        let (Range { mut start, end }, mut trimmed) = (sequences, 0);
+        while start < end {
+            let range = ReadRange::from(start, SUBSCRIPTION_BATCH_EVENTS.get());
+            let range =
+                ReadRange { end: end - 1, max_bytes: SUBSCRIPTION_BATCH_BYTES.get(), ..range };
+            let found = Box::pin(self.search(partition, search, range)).await?;
+            trimmed += found.trimmed;
+            start = if found.has_more { found.next } else { end };
+        }
+        Ok(trimmed)
+    }
+
+    /// Like [`Self::next_sequence`], but fails if corruption may hide later events. Later searches reach this end.
+    pub(crate) async fn certain_end(&self, partition: PartitionId) -> Result<u64, ReadError> {
+        let end = self.next_sequence(partition).await?;
+        self.database.note_watermark(partition, end);
+        self.read_partition(partition, ReadRange::from(end, 1)).await.map(|_| end)
+    }
+
+    /// Returns the error for a read that misses committed events, because the log was replaced or repaired meanwhile.
+    pub(crate) fn log_replaced(&self, partition: PartitionId) -> ReadError {
+        ReadError::NoLeader { bucket_id: partition.get() % self.bucket_count() }
     }
 
     /// Finishes in-flight appends and releases the directory lock.

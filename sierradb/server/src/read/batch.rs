@@ -11,6 +11,7 @@ use sierradb_protocol::PartitionId;
 
 use super::plan::Reader;
 use crate::data::store::Store;
+use crate::data::whole::search_whole;
 
 /// The result of one read from a stream or partition, with or without a filter.
 pub(crate) struct SourceBatch {
@@ -48,6 +49,20 @@ pub(crate) async fn find_on(
     let Matches { events, next, has_more, trimmed, .. } =
         Box::pin(search_partition(reader, source.partition, search, range)).await?;
     Ok(SourceBatch { events, next, has_more, trimmed })
+}
+
+/// Like [`find_on`] with a search, but never ends inside a transaction.
+pub(super) async fn find_whole(
+    reader: &Reader,
+    source: &Source,
+    search: &Search,
+    max_events: usize,
+    max_bytes: usize,
+) -> Result<SourceBatch, ReadError> {
+    let range = ReadRange { max_bytes, ..ReadRange::from(source.next, max_events) };
+    let Matches { events, next, has_more, trimmed, .. } =
+        search_whole(&reader.io, &reader.database, source.partition, search, range).await?;
+    Ok(SourceBatch { events, next: next.max(source.next), has_more, trimmed })
 }
 
 /// Advances past trimmed events at the end of a stream or partition, after a read has returned the `empty` batch.

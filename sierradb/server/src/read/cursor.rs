@@ -1,12 +1,17 @@
-//! Converts the cursor of `EALL` and `ESTREAMS` to partition positions, and rejects a cursor that is not valid for this
-//! database.
+//! Converts the start of `EALL` and `ESTREAMS` to a sequence in each partition, and rejects a cursor or position that is
+//! not valid for this database.
 
-use sierradb::{Source, Sources, Subject};
+use futures_util::{StreamExt, TryStreamExt, stream};
+use sierradb::{ReadError, Source, Sources, Subject};
 use sierradb_io::mutant;
-use sierradb_protocol::{Cursor, CursorFault, PartitionId, Refusal};
+use sierradb_protocol::command::AllStart;
+use sierradb_protocol::{Cursor, CursorFault, PartitionId, Position, Refusal};
 
 use super::ahead::{self, Ahead};
 use super::plan::Reader;
+use crate::base::errors;
+use crate::base::knobs::ORDERED_READS_AT_ONCE;
+use crate::data::positions::boundary;
 
 /// Returns one read source per partition, each starting at the sequence that `cursor` stores for that partition.
 pub(super) async fn sources_at(reader: &Reader, cursor: &Cursor) -> Result<Sources, Refusal> {
@@ -24,6 +29,56 @@ pub(super) async fn sources_at(reader: &Reader, cursor: &Cursor) -> Result<Sourc
     let all = (0..count).zip(next);
     let all = all.map(|(id, next)| Source::new(PartitionId::new(id), Subject::Partition, next));
     Ok(Sources::new(all.collect()).beginning_with(cursor.turn.into()))
+}
+
+/// Returns one read source per partition, each starting at the partition's end.
+pub(super) async fn sources_at_ends(reader: &Reader) -> Result<Sources, Refusal> {
+    sources_by(reader, |partition| reader.database.certain_end(partition)).await
+}
+
+/// Returns one read source per partition, such that together they divide the order of all events at `start`.
+pub(super) async fn sources_in_order(reader: &Reader, start: AllStart) -> Result<Sources, Refusal> {
+    let store = &reader.database;
+    // No event can appear before the horizon any more, so the division is final.
+    let horizon = &store.horizon().await?;
+    let end_of = |it: PartitionId| horizon.ends.get(usize::from(it.get())).copied().unwrap_or(0);
+    let is_early = |it: Position| match start {
+        AllStart::Latest => it.time_ns <= horizon.time_ns,
+        AllStart::Position(position) => it <= position,
+    };
+    let sources = sources_by(reader, |partition| async move {
+        let end = match end_of(partition) {
+            u64::MAX => store.certain_end(partition).await?,
+            end => end,
+        };
+        boundary(store, partition, end, is_early).await
+    });
+    // Corruption can hide the newest events, so its error takes precedence over the refusal.
+    let sources = sources.await?;
+    match start {
+        AllStart::Position(position)
+            if position.time_ns > horizon.time_ns
+                || position.sequence >= end_of(position.partition) =>
+        {
+            Err(Refusal::PositionAhead { position })
+        }
+        AllStart::Position(_) | AllStart::Latest => Ok(sources),
+    }
+}
+
+async fn sources_by<F: Future<Output = Result<u64, ReadError>>>(
+    reader: &Reader,
+    start_of: impl Fn(PartitionId) -> F,
+) -> Result<Sources, Refusal> {
+    let partitions = || (0..reader.database.partition_count()).map(PartitionId::new);
+    let starts = stream::iter(partitions()).map(start_of).buffered(ORDERED_READS_AT_ONCE.get());
+    let starts: Vec<u64> = starts.try_collect().await.map_err(errors::of_read)?;
+    Ok(Sources::new(
+        partitions()
+            .zip(starts)
+            .map(|(it, next)| Source::new(it, Subject::Partition, next))
+            .collect(),
+    ))
 }
 
 /// Returns the positions of a cursor that was issued before this database was restored, and so has the previous

@@ -37,15 +37,15 @@ struct Partition {
     events: VecDeque<TimedEvent>,
     /// The number of events that the last read of this partition requested.
     asked: usize,
-    /// Whether the next event is larger than `share_bytes`. If so, only its append time is buffered, and the event is
-    /// read again when it is next in the merged order.
+    /// Whether the next event, or the next transaction of a read with `WHOLE`, is larger than `share_bytes`. If so, only
+    /// its append time is buffered, and it is read again when it is next in the merged order.
     is_large: bool,
 }
 
 /// The outcome of one merge step: an event, reads to perform, or the end.
 #[expect(clippy::large_enum_variant, reason = "a box would cost an allocation per event")]
 pub(super) enum Step {
-    Event(EventRecord),
+    Event(TimedEvent),
     /// The caller must perform these reads and pass the results to [`Merge::add`].
     Read(Vec<(PartitionId, ReadRange)>),
     End,
@@ -92,7 +92,7 @@ impl Merge {
         }
         let Some(Reverse((_, id))) = self.heads.pop() else { return Step::End };
         let partition = self.partition(id);
-        let Some((_, event)) = partition.events.pop_front() else {
+        let Some(event) = partition.events.pop_front() else {
             return Step::Read(vec![self.plan_read(id, 1, 1)]);
         };
         let head = partition.events.front();
@@ -130,7 +130,10 @@ impl Merge {
             return;
         };
         partition.next = first.partition_sequence;
-        partition.is_large = !partition.is_large && first.data_len() > share_bytes;
+        let transaction =
+            events.iter().take_while(|it| it.1.transaction_id == first.transaction_id);
+        let bytes: usize = transaction.map(|it| it.1.data_len()).sum();
+        partition.is_large = !partition.is_large && bytes > share_bytes;
         if !partition.is_large {
             partition.events = events.into();
         }
@@ -145,6 +148,15 @@ impl Merge {
 
     fn partition(&mut self, id: u16) -> &mut Partition {
         self.partitions.get_mut(usize::from(id)).expect("the ids come from this list")
+    }
+
+    /// Returns the number and the bytes of the buffered events that continue the transaction of the last event that
+    /// `step` returned. The next steps return them without a read.
+    pub(super) fn rest_of_transaction(&mut self, (time_ns, last): &TimedEvent) -> (usize, usize) {
+        let events = self.partition(last.partition_id.get()).events.iter();
+        let rest =
+            events.take_while(|it| it.0 == *time_ns && it.1.transaction_id == last.transaction_id);
+        rest.fold((0, 0), |(count, bytes), it| (count + 1, bytes + it.1.data_len()))
     }
 
     /// Puts back `event`, the last event that `step` returned, so that the next page starts with it. Do not call `step`
@@ -173,7 +185,7 @@ mod tests {
             event_id: Uuid::nil(),
             partition_key: Uuid::nil(),
             partition_id: partition,
-            transaction_id: Uuid::nil(),
+            transaction_id: Uuid::from_u128(sequence.into()),
             partition_sequence: sequence,
             stream_version: 0,
             timestamp_ns: 0,
@@ -207,7 +219,7 @@ mod tests {
                 let (mut merge, before) = (Merge::new(&horizon, next.into_iter(), max_bytes), found.len());
                 while found.len() < before + page {
                     match merge.step(before + page - found.len()) {
-                        Step::Event(event) => found.push((event.partition_id.get(), event.partition_sequence)),
+                        Step::Event((_, event)) => found.push((event.partition_id.get(), event.partition_sequence)),
                         Step::Read(reads) => for (id, range) in reads {
                             let all = (0_u64..).zip(&logs[usize::from(id.get())]);
                             let (mut read, mut read_to) = (Vec::new(), range.start);

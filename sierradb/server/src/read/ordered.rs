@@ -22,6 +22,7 @@ use crate::base::blocking::time_left;
 use crate::base::errors;
 use crate::base::knobs::{ORDERED_ENCODED_EVENTS, ORDERED_READS_AT_ONCE};
 use crate::base::limits::ORDERED_RETRY_PAUSE;
+use crate::data::whole::search_whole;
 use crate::read::batch::{search_partition, wait_at_most};
 
 /// An ordered read in progress.
@@ -157,14 +158,27 @@ impl Ordered<'_> {
             let (mut reads, mut is_done, before) = (Vec::new(), false, bytes);
             while reads.is_empty() && !is_done && events.len() < ORDERED_ENCODED_EVENTS.get() {
                 match if wanted == 0 { Step::End } else { merge.step(wanted) } {
-                    // Only the first event of a reply may exceed `max_bytes`. Leave this event for the next page.
-                    Step::Event(event) if bytes > 0 && bytes + event.data_len() > max_bytes => {
-                        merge.take_back(&event);
-                        is_done = true;
-                    }
                     Step::Event(event) => {
-                        (wanted, bytes) = (wanted - 1, bytes + event.data_len());
+                        let (rest, rest_bytes) = if self.plan.is_whole {
+                            merge.rest_of_transaction(&event)
+                        } else {
+                            (0, 0)
+                        };
+                        let total_bytes = bytes + event.1.data_len() + rest_bytes;
+                        // Only the first event or whole transaction of a reply may exceed its limits.
+                        is_done = bytes > 0 && (total_bytes > max_bytes || rest >= wanted);
+                        if is_done {
+                            merge.take_back(&event.1);
+                            break;
+                        }
+                        (wanted, bytes) = (wanted.saturating_sub(1 + rest), total_bytes);
                         events.push(event);
+                        for _ in 0..rest {
+                            let Step::Event(event) = merge.step(1) else {
+                                unreachable!("the rest of the transaction is buffered")
+                            };
+                            events.push(event);
+                        }
                     }
                     Step::Read(needed) => reads = needed,
                     Step::End => is_done = true,
@@ -174,7 +188,7 @@ impl Ordered<'_> {
                 meter.allows(max_bytes); // the read is repeated with this much memory
                 return Ok(());
             }
-            page.add(&events);
+            page.add_timed(&events, self.plan.with_position);
             events.clear();
             let is_late = || page.items() > 0 && time.is_some_and(|time| time.is_over(io));
             if is_done || (!reads.is_empty() && is_late()) {
@@ -211,8 +225,7 @@ impl Ordered<'_> {
             // A read that makes no progress means that the bucket's log was replaced or repaired after the partition's
             // end was looked up.
             if read_to == range.start {
-                let bucket_id = partition.get() % self.reader.database.bucket_count();
-                return Err(ReadError::NoLeader { bucket_id });
+                return Err(self.reader.database.log_replaced(partition));
             }
             let is_unfinished = events.is_empty() && read_to <= range.end;
             merge.add(partition, events, read_to);
@@ -248,7 +261,11 @@ impl Ordered<'_> {
             };
             return Ok(Part { events, read_to, trimmed: 0 });
         };
-        let found = Box::pin(search_partition(self.reader, partition, search, range)).await?;
+        let Reader { io, database, .. } = self.reader;
+        let found = match self.plan.is_whole {
+            true => Box::pin(search_whole(io, database, partition, search, range)).await?,
+            false => Box::pin(search_partition(self.reader, partition, search, range)).await?,
+        };
         let events = found.append_times_ns.into_iter().zip(found.events).collect();
         Ok(Part { events, read_to: found.next, trimmed: found.trimmed })
     }

@@ -4,12 +4,13 @@
 //! them at the front of the buffer.
 
 use bytes::{Buf, BytesMut};
-use sierradb::EventRecord;
+use sierradb::{EventRecord, TimedEvent};
 use sierradb_net::{Dialect, Encoder};
-use sierradb_protocol::reply::PageHead;
+use sierradb_protocol::reply::{PageHead, write_positioned};
 
 use crate::base::event::view;
 use crate::base::knobs::PAGE_TURN_BYTES;
+use crate::data::positions::position_of;
 
 /// Bytes reserved for the reply header: enough for a count and the resume positions of a few dozen partitions.
 const HEAD_ROOM: usize = 512;
@@ -43,6 +44,21 @@ impl Page {
     pub(super) fn add(&mut self, events: &[EventRecord]) {
         let mut encoder = Encoder::new(&mut self.bytes, self.dialect);
         events.iter().for_each(|event| view(event).write(None, &mut encoder));
+        self.items += events.len();
+    }
+
+    /// Like [`Self::add`], and ends each event with its position if `with_position` is set.
+    pub(super) fn add_timed(&mut self, events: &[TimedEvent], with_position: bool) {
+        let mut encoder = Encoder::new(&mut self.bytes, self.dialect);
+        for timed @ (_, event) in events {
+            if with_position {
+                write_positioned(&mut encoder, Some(position_of(timed)), |sink| {
+                    view(event).write(None, sink)
+                });
+            } else {
+                view(event).write(None, &mut encoder);
+            }
+        }
         self.items += events.len();
     }
 

@@ -7,10 +7,9 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use sierradb::{ReadError, ReadRange, Search};
+use sierradb::{ReadError, Search};
 use sierradb_protocol::PartitionId;
 
-use crate::base::knobs::{SUBSCRIPTION_BATCH_BYTES, SUBSCRIPTION_BATCH_EVENTS};
 use crate::data::store::Store;
 
 /// Counts the trimmed events that one ordered merge has skipped.
@@ -42,16 +41,10 @@ impl Passed {
         next: u64,
     ) -> Result<(), ReadError> {
         let Some((sequences, trimmed)) = self.searched.get(&partition) else { return Ok(()) };
-        let (mut start, mut trimmed) =
-            if next >= sequences.end { (next, *trimmed) } else { (sequences.start, 0) };
-        while start < next {
-            let range = ReadRange::from(start, SUBSCRIPTION_BATCH_EVENTS.get());
-            let range =
-                ReadRange { end: next - 1, max_bytes: SUBSCRIPTION_BATCH_BYTES.get(), ..range };
-            let found = Box::pin(store.search(partition, search, range)).await?;
-            trimmed += found.trimmed;
-            start = if found.has_more { found.next } else { next };
-        }
+        let trimmed = match next >= sequences.end {
+            true => *trimmed,
+            false => store.count_trimmed(partition, search, sequences.start..next).await?,
+        };
         self.searched.remove(&partition);
         self.trimmed += trimmed;
         Ok(())

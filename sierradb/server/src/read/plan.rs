@@ -7,7 +7,7 @@ use sierradb::backup::Fork;
 use sierradb_io::{Io, Mono, Shutdown, site};
 use sierradb_net::Dialect;
 use sierradb_protocol::Cursor;
-use sierradb_protocol::command::ReadSources;
+use sierradb_protocol::command::{AllStart, ReadSources};
 use uuid::Uuid;
 
 use crate::base::filters::HeldSearch;
@@ -37,13 +37,25 @@ pub(crate) struct ReadPlan {
     /// The time at which the request was received, which starts the `block_ms` timeout.
     pub(crate) received: Mono,
     pub(crate) dialect: Dialect,
+    /// Whether each event ends with its position.
+    pub(crate) with_position: bool,
+    /// Whether the reply never ends inside a transaction. It needs a `search`.
+    pub(crate) is_whole: bool,
 }
 
 /// The start positions of a read. The variant also determines the reply format.
 pub(crate) enum Start {
     Sources(ReadSources),
-    Key { key: Uuid, from: Option<u64> },
-    Cursor { cursor: Cursor, is_ordered: bool },
+    Key {
+        key: Uuid,
+        from: Option<u64>,
+    },
+    /// All partitions, from `start` if there is one and otherwise from `cursor`.
+    Cursor {
+        cursor: Cursor,
+        start: Option<AllStart>,
+        is_ordered: bool,
+    },
 }
 
 /// The time budget of a filtered read. A blocking read gets a new budget each time that it wakes up and searches again.

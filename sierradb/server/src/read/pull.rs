@@ -18,8 +18,8 @@ use sierradb_protocol::reply::PageHead;
 use sierradb_protocol::{Cursor, PartitionId, Refusal};
 
 use super::ahead::{self, Ahead};
-use super::batch::{find_on, read_on, wait_at_most};
-use super::cursor::{refuse_ahead, sources_at};
+use super::batch::{find_on, find_whole, read_on, wait_at_most};
+use super::cursor::{refuse_ahead, sources_at, sources_at_ends, sources_in_order};
 use super::meter::Meter;
 use super::ordered::Ordered;
 use super::page::Page;
@@ -41,6 +41,10 @@ pub(crate) async fn run(
         Start::Sources(ReadSources::Streams(it)) => starts::streams(io, database, it).await?,
         Start::Sources(ReadSources::Partitions(it)) => starts::partitions(database, it).await?,
         Start::Key { key, from } => starts::key(database, *key, *from).await?,
+        Start::Cursor { start: Some(start), is_ordered: true, .. } => {
+            Box::pin(sources_in_order(reader, *start)).await?
+        }
+        Start::Cursor { start: Some(_), .. } => Box::pin(sources_at_ends(reader)).await?,
         Start::Cursor { cursor, .. } => sources_at(reader, cursor).await?,
     };
     if let Start::Cursor { is_ordered: true, .. } = plan.start {
@@ -148,7 +152,13 @@ impl Pull<'_> {
             let Some(source) = sources.next_behind(&end_of) else { return };
             let (end, events) =
                 (end_of(source.partition), events_left.min(SUBSCRIPTION_BATCH_EVENTS.get()));
-            let batch = match find_on(reader, source, search, events, bytes_left).await {
+            let batch = match search.filter(|_| plan.is_whole) {
+                Some(search) => {
+                    Box::pin(find_whole(reader, source, search, events, bytes_left)).await
+                }
+                None => find_on(reader, source, search, events, bytes_left).await,
+            };
+            let batch = match batch {
                 Ok(batch) => batch,
                 Err(error) => {
                     source.cut();
@@ -156,9 +166,10 @@ impl Pull<'_> {
                     continue;
                 }
             };
-            // Only the first event of a reply may exceed the byte limit. Leave this batch for the next page.
-            if page.items() > 0 && batch.events.first().is_some_and(|it| it.data_len() > bytes_left)
-            {
+            let bytes: usize = batch.events.iter().map(EventRecord::data_len).sum();
+            // Only the first event or whole transaction of a reply may exceed its limits. Leave this batch for the next
+            // page.
+            if page.items() > 0 && (bytes > bytes_left || batch.events.len() > events_left) {
                 return sources.repeat_turn();
             }
             source.advance(
@@ -167,7 +178,6 @@ impl Pull<'_> {
                 end,
             );
             page.trimmed += batch.trimmed;
-            let bytes: usize = batch.events.iter().map(EventRecord::data_len).sum();
             events_left = events_left.saturating_sub(batch.events.len());
             bytes_left = bytes_left.saturating_sub(bytes);
             if !meter.allows(page.len() + bytes) {

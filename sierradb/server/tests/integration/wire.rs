@@ -26,6 +26,7 @@ mod incomplete;
 mod keys;
 mod large;
 mod machine;
+mod one_order;
 mod operate;
 mod ordered;
 mod output;

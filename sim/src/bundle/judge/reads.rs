@@ -16,6 +16,11 @@ use crate::violation::{Checked, Violation, require};
 use crate::workload::answer::{seen, unreadable};
 
 impl Judge {
+    /// Returns the append time that an event has in the replay.
+    pub(in crate::bundle) fn append_time_ns(&self, partition: u16, sequence: u64) -> Option<u64> {
+        self.ghost.timeline().time_of(self.ghost.events_from(partition, sequence).next()?.id)
+    }
+
     pub(super) fn read(&self, command: &AnyCommand, reply: &Value) -> Option<Checked> {
         let wanted = |filter: &Filter| Wanted { filter: filter.clone(), key: None };
         let resolved = |it: PartitionSelector| it.resolve(self.partitions).ok().map(|it| it.get());
@@ -47,6 +52,9 @@ impl Judge {
             }
             AnyCommand::Base(Command::EAll(all)) => self.all(all, &Wanted::default(), reply),
             AnyCommand::EAllOrdered(it) => self.all(&it.all, &Wanted::default(), reply),
+            AnyCommand::EGetPositioned(it) => self.get(it.get.event_id, reply),
+            // The checks of pages need the sequences at which a forward read began.
+            AnyCommand::EAllFiltered(it) if it.start.is_some() => return None,
             AnyCommand::EAllFiltered(it) => self.all(&it.all, &wanted(&it.filter), reply),
             AnyCommand::Base(Command::ERead(it)) => match &it.sources {
                 // The reply identifies a stream only by its id.

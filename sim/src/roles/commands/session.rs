@@ -151,9 +151,9 @@ impl Client<'_> {
             AnyCommand::CheckedHello(it) => {
                 self.judge_hello(&it.hello, Some(it.database_id), reply)?
             }
-            AnyCommand::AclDryRun(_) | AnyCommand::AclGenPass(_) => {
-                self.judge_unmodelled(pending, reply)?
-            }
+            AnyCommand::AclDryRun(_)
+            | AnyCommand::AclGenPass(_)
+            | AnyCommand::EGetPositioned(_) => self.judge_unmodelled(pending, reply)?,
             _ => ensure(false, "unexpected", || "this command has no check".to_owned())?,
         }
         Ok(true)

@@ -415,8 +415,9 @@ impl Values for Samples<'_> {
         text.into()
     }
 
-    fn includes(&mut self, draw: &mut Prng, _entry: Entry, argument: &Argument) -> bool {
+    fn includes(&mut self, draw: &mut Prng, entry: Entry, argument: &Argument) -> bool {
         match argument.name {
+            _ if entry.is_about_order(argument) => false,
             "event_id" => {
                 self.has_event_id = draw.chance(2, 3) && !self.has_write_id;
                 self.has_event_id

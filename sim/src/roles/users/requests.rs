@@ -64,8 +64,9 @@ impl Values for Arguments {
         Bytes::from_static(text.as_bytes())
     }
 
-    fn includes(&mut self, draw: &mut Prng, _entry: Entry, argument: &Argument) -> bool {
+    fn includes(&mut self, draw: &mut Prng, entry: Entry, argument: &Argument) -> bool {
         match argument.name {
+            _ if entry.is_about_order(argument) => false,
             "count" => true, // it keeps replies small
             "prefix" | "text" => draw.chance(3, 4),
             "fields" | "filter" | "condition" => draw.chance(1, 2),

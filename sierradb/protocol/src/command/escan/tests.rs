@@ -117,7 +117,6 @@ fn wrong_argument_count_is_reported_before_invalid_values() {
         ("ESCAN", "escan"),
         ("EPSCAN", "epscan"),
         ("EGET", "eget"),
-        ("EGET a b", "eget"),
         ("ESVER", "esver"),
         ("EPSEQ 1 2", "epseq"),
     ] {

@@ -160,14 +160,14 @@ proptest! {
     ) {
         let crate::Command::EPSub(partitions) = parsed(&format!("EPSUB 1-3 {start}")) else { panic!("EPSUB") };
         let read = |sources| {
-            AnyCommand::EReadFiltered(EReadFiltered { sources, filter: filter.clone(), count, bytes, block_ms })
+            AnyCommand::EReadFiltered(EReadFiltered { count, bytes, block_ms, ..EReadFiltered::new(sources, filter.clone()) })
         };
         let all = EAll { cursor: Cursor::default(), count };
         for command in [
             read(FilteredSources::Key { key, from }),
             read(FilteredSources::Partitions(partitions.clone())),
             AnyCommand::EPSubFiltered(EPSubFiltered::new(partitions, filter.clone())),
-            AnyCommand::EAllFiltered(EAllFiltered { all, filter: filter.clone(), is_ordered, bytes, block_ms }),
+            AnyCommand::EAllFiltered(EAllFiltered { is_ordered, bytes, block_ms, ..EAllFiltered::new(all, filter.clone()) }),
         ] {
             prop_assert_eq!(AnyCommand::from_args(&command.to_args()), Ok(command));
         }

@@ -197,7 +197,7 @@ fn commands_have_their_documented_arity() {
     let listed = [
         ("EAPPEND", -3),
         ("EMAPPEND", -4),
-        ("EGET", 2),
+        ("EGET", -2),
         ("ESCAN", -2),
         ("EPSCAN", -2),
         ("ESVER", -2),

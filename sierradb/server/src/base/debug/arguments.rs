@@ -103,6 +103,7 @@ fn sensitivity(argument: &Argument, previous: &[u8], word: &[u8]) -> Sensitivity
         ("partition" | "partitions" | "cursor" | "version", _) => true,
         ("start_version" | "end_version" | "start_sequence" | "end_sequence", _) => true,
         ("field" | "section" | "category" | "command_name" | "parameter" | "type", _) => true,
+        (_, Some("AFTER")) if argument.name == "position" => true,
         ("write_id", _) => word == b"*",
         _ => matches!(argument.kind, ArgumentKind::Integer | ArgumentKind::UnixTime) && is_number(),
     };

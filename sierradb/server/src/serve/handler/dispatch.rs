@@ -98,6 +98,7 @@ pub(crate) fn run(caller: &mut Caller<'_>, command: AnyCommand, target: Target) 
         AnyCommand::EScanFields(command) => at_one(caller, &target, |it, at| {
             read::stream(it, at, command.scan, Some(command.fields))
         }),
+        AnyCommand::EGetPositioned(it) => read::event(caller, it.get, true),
         AnyCommand::EAllOrdered(command) => pull::all(caller, command.all, true),
         AnyCommand::EAllFiltered(it) => pull::all_filtered(caller, it).unwrap_or_else(refused),
         AnyCommand::EReadFiltered(it) => pull::read_filtered(caller, it).unwrap_or_else(refused),
@@ -145,7 +146,7 @@ fn run_base(caller: &mut Caller<'_>, command: Command, target: Target) -> Work {
             Target::Transaction(multi, at) => transaction::execute(caller, *multi, at),
             _ => misled("EXEC"),
         },
-        Command::EGet(get) => read::event(caller, get),
+        Command::EGet(get) => read::event(caller, get, false),
         Command::EScan(scan) => at_one(caller, &target, |it, at| read::stream(it, at, scan, None)),
         Command::EPScan(scan) => at_one(caller, &target, |it, at| read::partition(it, at, scan)),
         Command::ESVer(version) => at_one(caller, &target, |it, at| read::version(it, at, version)),

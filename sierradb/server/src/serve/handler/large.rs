@@ -6,14 +6,14 @@ use bytes::Bytes;
 use sierradb::{AppendError, PendingAppend};
 use sierradb_net::Dialect;
 use sierradb_protocol::command::AppendEvent;
-use sierradb_protocol::{PartitionId, Refusal};
+use sierradb_protocol::{PartitionId, Position, Refusal};
 use uuid::Uuid;
 
 use crate::base::compute::apart;
 use crate::base::knobs::{LARGE_APPEND_BYTES, LARGE_APPEND_EVENTS};
 use crate::serve::handler::append::{AppendKey, Drafting};
 use crate::serve::handler::strict::Lookup;
-use crate::serve::handler::{Caller, Given};
+use crate::serve::handler::{Caller, Given, write_order};
 use crate::serve::session::{Answer, Reply, Work, reply_to_append};
 use crate::serve::shared::Shared;
 
@@ -37,7 +37,7 @@ pub(crate) fn append(
     let next_id = draw_ids(caller, drafting, events.iter());
     let size_bytes = events.iter().map(AppendEvent::size_bytes).sum();
     let (shared, user) = (Arc::clone(caller.shared), caller.state.user.clone());
-    start(caller, partition, size_bytes, None, move || {
+    start(caller, partition, size_bytes, None, None, move || {
         let streams = || events.iter().map(|event| event.stream_id.detached()).collect();
         let answer = answer.unwrap_or_else(|| Answer::Many(streams()));
         let given = Given::of(&shared, user.as_ref(), key.partition_key(), &events);
@@ -63,18 +63,24 @@ pub(super) fn draw_ids<'a>(
 }
 
 /// Returns work that runs `begin` on another thread to build and queue the append, and then awaits the append's result.
-/// The `lookup` of a strict write runs first.
+/// The `lookup` of a strict write runs first, and the order clock is raised to `cause`.
 pub(super) fn start(
     caller: &Caller<'_>,
     partition: PartitionId,
     size_bytes: usize,
     lookup: Option<Box<Lookup>>,
+    cause: Option<Position>,
     begin: impl FnOnce() -> Result<Begun, Refusal> + Send + 'static,
 ) -> Work {
     let (shared, dialect) = (Arc::clone(caller.shared), caller.state.dialect);
     let future = async move {
         if let Some(lookup) = lookup
             && let Err(refusal) = Box::pin(lookup.run(&shared)).await
+        {
+            return refusal.into();
+        }
+        if let Some(cause) = cause
+            && let Err(refusal) = Box::pin(write_order::pass(&shared, cause)).await
         {
             return refusal.into();
         }
@@ -106,6 +112,10 @@ impl Begun {
             }
             (Ok(result), Answer::Written(streams)) => {
                 apart(&shared.io, move || Reply::written_long(result, &streams, dialect)).await
+            }
+            (Ok(result), Answer::Positioned(write)) => {
+                let position = write.find(&result).await;
+                apart(&shared.io, move || write.reply(result, position, dialect)).await
             }
             (result, answer) => reply_to_append(result, answer),
         }

@@ -37,9 +37,11 @@ mod strict;
 mod system;
 pub(crate) mod transaction;
 mod write;
+mod write_order;
 mod written;
 
 pub(crate) use caller::Caller;
 pub(crate) use dispatch::{Target, run, target};
 pub(crate) use explain_duplicate::Given;
 pub(crate) use mistakes::Mistakes;
+pub(crate) use write_order::Positioned;

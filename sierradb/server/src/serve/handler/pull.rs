@@ -34,19 +34,36 @@ pub(super) fn read_filtered(caller: &Caller<'_>, command: EReadFiltered) -> Resu
         }
     };
     let (plan, search) = (plan(caller, count, command.bytes, from), Some(search));
-    Ok(start(caller, Request::Events(ReadPlan { search, block_ms: command.block_ms, ..plan })))
+    let EReadFiltered { block_ms, is_whole, .. } = command;
+    Ok(start(caller, Request::Events(ReadPlan { search, block_ms, is_whole, ..plan })))
 }
 
 pub(super) fn all(caller: &Caller<'_>, all: EAll, is_ordered: bool) -> Work {
-    let plan = plan(caller, all.count(), None, Start::Cursor { cursor: all.cursor, is_ordered });
+    let plan = plan(
+        caller,
+        all.count(),
+        None,
+        Start::Cursor { cursor: all.cursor, start: None, is_ordered },
+    );
     start(caller, Request::Events(plan))
 }
 
 pub(super) fn all_filtered(caller: &Caller<'_>, command: EAllFiltered) -> Result<Work, Refusal> {
-    let EAllFiltered { all, filter, bytes, block_ms, is_ordered, .. } = command;
-    let search = (!is_ordered || !filter.is_empty()).then(|| hold(caller, &filter)).transpose()?;
-    let plan = plan(caller, all.count(), bytes, Start::Cursor { cursor: all.cursor, is_ordered });
-    Ok(start(caller, Request::Events(ReadPlan { search, block_ms, ..plan })))
+    let EAllFiltered { all, filter, bytes, block_ms, is_ordered, with_position, is_whole, .. } =
+        command;
+    let search = (!is_ordered || is_whole || !filter.is_empty())
+        .then(|| hold(caller, &filter))
+        .transpose()?;
+    let plan = plan(
+        caller,
+        all.count(),
+        bytes,
+        Start::Cursor { cursor: all.cursor, start: command.start, is_ordered },
+    );
+    Ok(start(
+        caller,
+        Request::Events(ReadPlan { search, block_ms, with_position, is_whole, ..plan }),
+    ))
 }
 
 pub(super) fn streams(caller: &Caller<'_>, command: EStreams) -> Work {
@@ -74,6 +91,8 @@ fn plan(caller: &Caller<'_>, count: u64, bytes: Option<u64>, start: Start) -> Re
         block_ms: None,
         received: caller.now,
         dialect,
+        with_position: false,
+        is_whole: false,
     }
 }
 

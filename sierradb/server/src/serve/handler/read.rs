@@ -8,13 +8,17 @@ use sierradb_io::{mutant, mutant_flag};
 use sierradb_net::limits::OWN_OUTPUT_BYTES;
 use sierradb_net::{Dialect, Encoder};
 use sierradb_protocol::command::{EGet, EPScan, ESVer, EScan};
+use sierradb_protocol::reply::write_positioned;
 use sierradb_protocol::{Command, EventField, FieldList, PartitionId, Range, Refusal};
 
 use crate::base::clients::Client;
 use crate::base::compute::beside;
 use crate::base::errors;
+use crate::base::event::view;
 use crate::base::knobs::LONG_SCAN_EVENTS;
+use crate::data::positions::position_at;
 use crate::read::meter::Meter;
+use crate::read::page::encoded;
 use crate::read::scan::{Scan, Source, from_cache};
 use crate::serve::handler::Caller;
 use crate::serve::handler::long::{LongRead, finish, measured};
@@ -23,12 +27,13 @@ use crate::serve::shared::Shared;
 use crate::services::users::{Access, User};
 
 /// Starts an `EGET`.
-pub(crate) fn event(caller: &Caller<'_>, command: EGet) -> Work {
+pub(crate) fn event(caller: &Caller<'_>, command: EGet, with_position: bool) -> Work {
     let read = Find {
         shared: Arc::clone(caller.shared),
         client: Arc::clone(caller.client),
         user: caller.state.user.clone(),
         command,
+        with_position,
         dialect: caller.state.dialect,
     };
     let future = Box::pin(measured(caller.shared.output.clone(), read));
@@ -41,6 +46,7 @@ struct Find {
     client: Arc<Client>,
     user: Option<Arc<User>>,
     command: EGet,
+    with_position: bool,
     dialect: Dialect,
 }
 
@@ -56,6 +62,20 @@ impl Find {
                 Box::pin(self.find_another(user)).await
             }
             (found, _) => Ok(found),
+        }
+    }
+
+    async fn positioned(&self, event: &EventRecord, meter: &mut Meter) -> Reply {
+        if !meter.allows(event.data_len()) {
+            return Reply::Event(None); // the read is retried when there is memory
+        }
+        match position_at(&self.shared.database, event.partition_id, event.partition_sequence).await
+        {
+            Ok(None) => Reply::Event(None), // it has just been trimmed
+            Ok(position) => Reply::Encoded(encoded(self.dialect, |sink| {
+                write_positioned(sink, position, |sink| view(event).write(None, sink));
+            })),
+            Err(error) => errors::of_read(error).into(),
         }
     }
 
@@ -93,6 +113,7 @@ impl Find {
 impl LongRead for Find {
     async fn read(&self, meter: &mut Meter) -> Reply {
         match self.find().await {
+            Ok(Some(event)) if self.with_position => Box::pin(self.positioned(&event, meter)).await,
             Ok(Some(event)) if event.data_len() > OWN_OUTPUT_BYTES => {
                 let mut bytes = BytesMut::new();
                 if meter.allows(event.data_len()) {

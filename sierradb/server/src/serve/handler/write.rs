@@ -12,6 +12,7 @@ use uuid::Uuid;
 use super::append::{AppendKey, Drafting};
 use super::large::{self, Begun};
 use super::strict::{self, Lookup};
+use super::write_order::{Positioned, has_passed};
 use super::{Caller, Given, Target, mistakes};
 use crate::base::errors;
 use crate::base::knobs::{LARGE_APPEND_BYTES, LARGE_APPEND_EVENTS};
@@ -67,8 +68,10 @@ pub(super) fn run(
         drafting = drafting.without_strict_versioning();
     }
     let size_bytes = size_bytes(&command);
+    let cause = command.after.filter(|it| !has_passed(caller.shared, *it));
     let write = Write { key, drafting, command };
     if lookup.is_some()
+        || cause.is_some()
         || write.command.events.len() > LARGE_APPEND_EVENTS.get()
         || size_bytes > LARGE_APPEND_BYTES.get()
     {
@@ -76,7 +79,7 @@ pub(super) fn run(
         let next_id = large::draw_ids(caller, drafting, events);
         let (shared, user) = (Arc::clone(caller.shared), caller.state.user.clone());
         let begin = move || write.begin(&shared, user.as_ref(), next_id);
-        return large::start(caller, partition, size_bytes, lookup, begin);
+        return large::start(caller, partition, size_bytes, lookup, cause, begin);
     }
     match write.begin(caller.shared, caller.state.user.as_ref(), || drafting.event_id(caller.ids)) {
         Ok(Begun { pending, answer, given }) => {
@@ -103,8 +106,11 @@ impl Write {
         let key = self.key.partition_key();
         self.derive_ids(if mutant!(shared.io, write_id_ignores_key) { Uuid::nil() } else { key });
         let transaction = self.transaction(shared.database.key_rule(), next_id)?;
-        let answer =
-            Answer::Written(written_streams(&self.command).map(StreamId::detached).collect());
+        let streams = written_streams(&self.command).map(StreamId::detached).collect();
+        let answer = match self.command.with_position {
+            true => Answer::Positioned(Box::new(Positioned::new(shared, &self.command, streams))),
+            false => Answer::Written(streams),
+        };
         let given = Given::of_write(shared, user, key, self.command.events);
         let pending = shared.database.begin_append(transaction, self.drafting.arrival());
         Ok(Begun { pending, answer, given })

@@ -2,11 +2,10 @@
 
 use std::sync::Arc;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use sierradb::{EventRecord, ReadRange, Subject};
-use sierradb_net::Encoder;
 use sierradb_protocol::command::EWritten;
-use sierradb_protocol::reply::{AppendedEvent, MultiAppended, Written};
+use sierradb_protocol::reply::{AppendedEvent, MultiAppended, Written, write_positioned};
 use sierradb_protocol::{KeyRule, Refusal, StreamId, Value, id};
 use uuid::Uuid;
 
@@ -16,7 +15,9 @@ use crate::base::errors;
 use crate::base::event::NANOS_PER_MILLI;
 use crate::base::knobs::LARGE_APPEND_EVENTS;
 use crate::base::limits::WRITTEN_PAGE_BYTES;
+use crate::data::positions::position_at;
 use crate::data::store::Store;
+use crate::read::page::encoded;
 use crate::serve::session::{Reply, Work};
 use crate::services::users::{Access, User};
 
@@ -31,17 +32,30 @@ pub(super) fn run(caller: &Caller<'_>, command: &EWritten) -> Result<Work, Refus
     };
     let first_id = id::event_id_of_write(key, &command.write_id, 0);
     let partition = Some(shared.database.partition_of_key(key));
+    let with_position = command.with_position;
     let future = async move {
         let write = match find(&shared.database, key, first_id).await {
             Ok(Some(write)) if may_see(&user, &write) => write,
             Ok(_) => return Reply::Tree(Value::Null),
             Err(refusal) => return refusal.into(),
         };
+        let mut position = None;
+        if with_position {
+            match position_at(&shared.database, write.partition_id, write.last_partition_sequence)
+                .await
+            {
+                Ok(None) => return Reply::Tree(Value::Null), // it has just been trimmed
+                Ok(found) => position = found,
+                Err(error) => return errors::of_read(error).into(),
+            }
+        }
         let is_large = write.events.len() > LARGE_APPEND_EVENTS.get();
         let encode = move || {
-            let mut bytes = BytesMut::new();
-            Written::new(write, true).write_to(&mut Encoder::new(&mut bytes, dialect));
-            Reply::Encoded(bytes)
+            let written = Written::new(write, true);
+            Reply::Encoded(encoded(dialect, |sink| match position {
+                Some(_) => write_positioned(sink, position, |sink| written.write_to(sink)),
+                None => written.write_to(sink),
+            }))
         };
         if is_large { apart(&shared.io, encode).await } else { encode() }
     };

@@ -208,7 +208,7 @@ impl Order {
     /// Returns the next reply in request order, or `None` if it is not ready. `context` is woken when it may be ready,
     /// provided that the reads were [polled](Self::poll_reads).
     pub(crate) fn next_due(&mut self, context: &mut Context<'_>) -> Option<(Ticket, Reply)> {
-        let Slot { work, .. } = self.slots.front_mut()?;
+        let Slot { work, ticket, .. } = self.slots.front_mut()?;
         let reply = match work {
             Work::Append { pending, answer, size_bytes, given, partition } => {
                 let Poll::Ready(result) = Pin::new(pending).poll(context) else { return None };
@@ -217,15 +217,26 @@ impl Order {
                 if let (Err(AppendError::Duplicate { event_id, .. }), Some(given)) =
                     (&result, given.take())
                 {
-                    // Replace the failed append with a read that fetches the stored event for the duplicate id error.
-                    // The slot remains at the front of the queue, and is polled on the next wake-up.
+                    // The error for a duplicate id describes the stored event.
                     let (partition, future) = (*partition, given.refuse(*event_id, *partition));
-                    *work = Work::Read { future: Box::pin(future), partition: Some(partition) };
-                    self.reads.insert(0, self.first);
-                    context.waker().wake_by_ref();
+                    self.continue_with_read(partition, Box::pin(future), context);
                     return None;
                 }
-                reply_to_append(result, std::mem::replace(answer, Answer::One))
+                match (result, std::mem::replace(answer, Answer::One)) {
+                    (Ok(result), Answer::Positioned(write)) => {
+                        let (partition, dialect) = (*partition, ticket.dialect);
+                        let Some(position) = write.known(&result) else {
+                            let future = async move {
+                                let position = write.find(&result).await;
+                                write.reply(result, position, dialect)
+                            };
+                            self.continue_with_read(partition, Box::pin(future), context);
+                            return None;
+                        };
+                        write.reply(result, Some(position), dialect)
+                    }
+                    (result, answer) => reply_to_append(result, answer),
+                }
             }
             Work::Read { .. } | Work::Alone { .. } | Work::LargeAppend { .. } => return None,
             Work::Done(reply) => {
@@ -237,6 +248,20 @@ impl Order {
         let slot = self.slots.pop_front()?;
         self.first += 1;
         Some((slot.ticket, reply))
+    }
+
+    /// Replaces the finished append at the front of the queue with a read that builds its reply. The read is polled on
+    /// the next wake-up.
+    fn continue_with_read(
+        &mut self,
+        partition: PartitionId,
+        future: Fut<'static, Reply>,
+        context: &Context<'_>,
+    ) {
+        let Some(slot) = self.slots.front_mut() else { return };
+        slot.work = Work::Read { future, partition: Some(partition) };
+        self.reads.insert(0, self.first);
+        context.waker().wake_by_ref();
     }
 
     /// Resets the count of bytes read since the last yield. Called each time the connection task is polled.
@@ -300,6 +325,7 @@ pub(crate) fn reply_to_append(result: Result<AppendResult, AppendError>, answer:
         (Ok(result), Answer::Many(streams)) => Reply::AppendedMany(result, streams),
         (Ok(result), Answer::Written(streams)) => Reply::Written(result, streams),
         (Ok(result), Answer::Parts(parts)) => Reply::Executed(Some(result), parts),
+        (Ok(_), Answer::Positioned(_)) => unreachable!("the caller finds the position"),
         (Ok(_), Answer::Ready(reply)) => *reply,
         (Err(error), _) => errors::of_append(error).into(),
     }

@@ -6,14 +6,15 @@ use sierradb_net::{Dialect, Encoder};
 use sierradb_protocol::command::{CommandQuery, Spec};
 use sierradb_protocol::reply::{
     Appended, AppendedEvent, MultiAppended, Written, write_command_reply, write_help,
-    write_position,
+    write_position, write_positioned,
 };
-use sierradb_protocol::{ErrorCode, Sink, StreamId, Value};
+use sierradb_protocol::{ErrorCode, Position, Sink, StreamId, Value};
 use uuid::Uuid;
 
 use crate::base::event::{NANOS_PER_MILLI, view};
 use crate::base::filters::HeldSearch;
 use crate::base::metrics::Ended;
+use crate::serve::handler::Positioned;
 use crate::serve::handler::long::{Long, Postponed};
 use crate::serve::pubsub::Form;
 use crate::serve::subscription::window::Window;
@@ -71,6 +72,8 @@ pub(crate) enum Answer {
     Many(Box<[StreamId]>),
     /// The reply format of `EWRITE`, with its stream ids in request order.
     Written(Box<[StreamId]>),
+    /// The reply format of `EWRITE` with `WITHPOSITION`.
+    Positioned(Box<Positioned>),
     /// The reply format of `EXEC`, with one part per queued command.
     Parts(Vec<Part>),
     /// The finished reply of a queued command that is not an append.
@@ -110,6 +113,20 @@ impl Reply {
     pub(crate) fn written_long(result: AppendResult, streams: &[StreamId], to: Dialect) -> Self {
         let mut bytes = BytesMut::new();
         written(&result, streams).write_to(&mut Encoder::new(&mut bytes, to));
+        Self::AppendedLong(Box::new((result, bytes)))
+    }
+
+    /// Pre-encodes the reply to an `EWRITE` with `WITHPOSITION`.
+    pub(crate) fn written_at(
+        result: AppendResult,
+        streams: &[StreamId],
+        position: Option<Position>,
+        to: Dialect,
+    ) -> Self {
+        let (written, mut bytes) = (written(&result, streams), BytesMut::new());
+        write_positioned(&mut Encoder::new(&mut bytes, to), position, |sink| {
+            written.write_to(sink)
+        });
         Self::AppendedLong(Box::new((result, bytes)))
     }
 
@@ -190,7 +207,14 @@ fn write_parts(sink: &mut Encoder<'_>, result: Option<&AppendResult>, parts: &mu
                 first += streams.len();
             }
             (Answer::Ready(reply), _) => reply.write(sink),
-            (Answer::One | Answer::Many(_) | Answer::Written(_) | Answer::Parts(_), _) => {
+            (
+                Answer::One
+                | Answer::Many(_)
+                | Answer::Written(_)
+                | Answer::Positioned(_)
+                | Answer::Parts(_),
+                _,
+            ) => {
                 unreachable!("appends have a result, and transactions do not nest")
             }
         }

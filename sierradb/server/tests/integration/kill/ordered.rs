@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use uuid::Uuid;
 
-use crate::kill::fleet::{Unit, upgraded};
+use crate::kill::fleet::{Unit, grown, upgraded};
 use crate::kill::raw::Reply;
 use crate::process::{READY, eventually, until};
 use crate::resp::Client;
@@ -81,4 +81,20 @@ fn only_the_first_ordered_read_after_an_upgrade_requires_all_nodes_to_be_up() {
         let Some(Reply::Error(error)) = unit.ask(&[], "EPSCAN 32") else { panic!("no error") };
         assert!(error.starts_with("INVALIDARG partition 32 does not exist"), "{error}");
     }
+}
+
+#[test]
+fn after_keeps_an_effect_behind_its_cause_through_all_nodes_and_50_changes_of_leader() {
+    let units = grown(&[]);
+    let mut cause = "0".repeat(36);
+    for (number, unit) in (0..150).zip(units.iter().cycle()) {
+        if number % 3 == 0 {
+            call(unit, &format!("ECLUSTER TRANSFER 0 {}", (number / 3 + 1) % 3));
+        }
+        let write = format!("EWRITE w WITHPOSITION AFTER {cause} EVENT s{number} {number}");
+        let effect = call(unit, &write).text("position");
+        assert!(effect > cause, "{write} got {effect}");
+        cause = effect;
+    }
+    units.iter().for_each(|unit| assert_replays(unit, 150));
 }

@@ -10,6 +10,7 @@ use uuid::Uuid;
 
 use super::{Sent, Write, Writer};
 use crate::oracle::ledger::Fate;
+use crate::oracle::order::check_position;
 use crate::roles::commands::appends::checked_streams;
 use crate::roles::find::keys::default_key;
 use crate::roles::find::vocabulary::{Topic, stream_id};
@@ -97,9 +98,10 @@ impl Writer<'_> {
         let (seat, world) = (self.words.seat, &self.words.seat.stage.world);
         let Some(write_id) = write.request.write_id.clone() else { return Ok(()) };
         let by_uuid = (!seat.spec().has_single_key()).then_some(Key::Uuid(write.key));
-        let request =
-            AnyCommand::EWritten(EWritten::new(write_id, write.request.key.clone().or(by_uuid)))
-                .to_args();
+        let mut request = EWritten::new(write_id, write.request.key.clone().or(by_uuid));
+        let with_position = write.model.op.is_multiple_of(2);
+        request.with_position = with_position;
+        let request = AnyCommand::EWritten(request).to_args();
         let (was_stored, since_ms) = (self.fate(write) == Fate::Stored, seat.healthy_since_ms());
         let Some(reply) = link.ask(request.clone()).await else { return Ok(()) };
         let detail = || format!("{request:?} to n{} got {reply:?}", link.machine + 1);
@@ -119,7 +121,9 @@ impl Writer<'_> {
         require(is_right, "conditions", "written-wrong", detail)?;
         seat.stage.count("find: recalled");
         world.advance()?;
-        world.ghost.borrow().holds(partition, &acked)
+        world.ghost.borrow().holds(partition, &acked)?;
+        let last = acked.events.last().filter(|_| with_position);
+        last.map_or(Ok(()), |it| check_position(&world.ghost.borrow(), it.0, &reply).map(drop))
     }
 
     /// Generates an unconditional write with a new write id.

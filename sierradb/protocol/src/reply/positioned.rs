@@ -1,0 +1,86 @@
+//! The entry `position`, which `WITHPOSITION` adds to the end of a map.
+
+use crate::error_code::ErrorCode;
+use crate::position::Position;
+use crate::reply::fields::{Fields, ReplyError};
+use crate::value::{Sink, Value};
+
+/// Writes the map that `write` produces, with `position` as an additional last entry. `None` is written as null.
+pub fn write_positioned<S: Sink + ?Sized>(
+    sink: &mut S,
+    position: Option<Position>,
+    write: impl FnOnce(&mut dyn Sink),
+) {
+    write(&mut Extended { sink: &mut *sink, added: 1 });
+    sink.word("position");
+    match position {
+        Some(position) => sink.word(&position.to_string()),
+        None => sink.null(),
+    }
+}
+
+/// Decodes the entry `position` of a map. Returns `None` if it is null.
+///
+/// # Errors
+///
+/// Fails if `value` is not a map with a valid entry `position`.
+pub fn read_positioned(value: &Value) -> Result<Option<Position>, ReplyError> {
+    match Fields::of(value)?.get("position")? {
+        Value::Null => Ok(None),
+        text => Position::from_word(&text.bytes()?)
+            .map(Some)
+            .ok_or_else(|| text.unexpected("a position")),
+    }
+}
+
+/// A sink that announces `added` more entries for its first map.
+struct Extended<'a, S: ?Sized> {
+    sink: &'a mut S,
+    added: usize,
+}
+
+impl<S: Sink + ?Sized> Sink for Extended<'_, S> {
+    fn map(&mut self, entries: usize) {
+        self.sink.map(entries + std::mem::take(&mut self.added));
+    }
+
+    fn array(&mut self, len: usize) {
+        self.sink.array(len);
+    }
+
+    fn push(&mut self, len: usize) {
+        self.sink.push(len);
+    }
+
+    fn simple(&mut self, text: &str) {
+        self.sink.simple(text);
+    }
+
+    fn word(&mut self, word: &str) {
+        self.sink.word(word);
+    }
+
+    fn bulk(&mut self, bytes: &[u8]) {
+        self.sink.bulk(bytes);
+    }
+
+    fn integer(&mut self, value: u64) {
+        self.sink.integer(value);
+    }
+
+    fn integer_i64(&mut self, value: i64) {
+        self.sink.integer_i64(value);
+    }
+
+    fn boolean(&mut self, value: bool) {
+        self.sink.boolean(value);
+    }
+
+    fn null(&mut self) {
+        self.sink.null();
+    }
+
+    fn error(&mut self, code: ErrorCode, text: &str) {
+        self.sink.error(code, text);
+    }
+}

@@ -1,0 +1,77 @@
+//! Converts between sequences and positions. Positions are not stored, but follow from the append times in the log.
+
+use std::ops::Range;
+
+use sierradb::{ReadError, ReadRange, TimedEvent};
+use sierradb_protocol::{PartitionId, Position};
+
+use super::store::Store;
+use crate::base::limits::SPAN_GROWTH;
+
+/// Returns the position of an event that was read with its append time.
+pub(crate) fn position_of((time_ns, event): &TimedEvent) -> Position {
+    Position {
+        time_ns: *time_ns,
+        partition: event.partition_id,
+        sequence: event.partition_sequence,
+    }
+}
+
+/// Returns the position of a committed event. It is `None` only if the event is trimmed and this node cannot read it
+/// from a replica of its own.
+pub(crate) async fn position_at(
+    store: &Store,
+    partition: PartitionId,
+    sequence: u64,
+) -> Result<Option<Position>, ReadError> {
+    match first_in(store, partition, sequence..sequence + 1).await? {
+        // The first attempt has made a lagging replica catch up.
+        None => first_in(store, partition, sequence..sequence + 1).await,
+        found => Ok(found),
+    }
+}
+
+/// Returns the sequence that separates the events whose position `is_early` from the later ones. All events before `end`
+/// must be committed. Trimmed events of unknown time next to that boundary count as later.
+pub(crate) async fn boundary(
+    store: &Store,
+    partition: PartitionId,
+    end: u64,
+    is_early: impl Fn(Position) -> bool,
+) -> Result<u64, ReadError> {
+    let (mut low, mut high, mut step) = (0, end, 1_u64);
+    while low < high {
+        // Most positions are recent, so the probes move away from the end until bisection is faster.
+        let probe = high - step.min((high - low).div_ceil(2));
+        match first_in(store, partition, probe..high).await? {
+            Some(found) if is_early(found) => low = found.sequence + 1,
+            Some(_) | None => high = probe,
+        }
+        step = step.saturating_mul(SPAN_GROWTH);
+    }
+    Ok(low)
+}
+
+/// Returns the first known position in a range of committed events, which must not be empty. Only the local replica
+/// tells the append times of trimmed events.
+async fn first_in(
+    store: &Store,
+    partition: PartitionId,
+    sequences: Range<u64>,
+) -> Result<Option<Position>, ReadError> {
+    let range = ReadRange { end: sequences.end - 1, ..ReadRange::from(sequences.start, 1) };
+    if store.may_have_trims()
+        && let Ok(events) = store.local().with_trimmed().read_timed(partition, range).await
+        && let Some(first) = events.first()
+    {
+        match store.node() {
+            Some(node) if !node.may_serve_locally(partition).await => {}
+            Some(_) | None => return Ok(Some(position_of(first))),
+        }
+    }
+    let first = store.read_timed(partition, range).await?.first().map(position_of);
+    if first.is_none() && store.next_sequence(partition).await? < sequences.end {
+        return Err(store.log_replaced(partition));
+    }
+    Ok(first)
+}

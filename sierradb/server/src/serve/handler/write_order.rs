@@ -1,0 +1,94 @@
+//! Relates an `EWRITE` to the order of all events: `AFTER` before it is queued, and `WITHPOSITION` in its reply.
+
+use std::fmt;
+use std::sync::Arc;
+
+use sierradb::AppendResult;
+use sierradb_io::mutant;
+use sierradb_net::Dialect;
+use sierradb_protocol::command::EWrite;
+use sierradb_protocol::{Position, Refusal, StreamId};
+
+use crate::base::errors;
+use crate::data::positions::position_at;
+use crate::serve::session::Reply;
+use crate::serve::shared::Shared;
+
+/// Builds the reply to a write with `WITHPOSITION`.
+pub(crate) struct Positioned {
+    shared: Arc<Shared>,
+    streams: Box<[StreamId]>,
+    /// The index of an event without `TIMESTAMP`, whose timestamp will be the append time.
+    unstamped: Option<usize>,
+}
+
+impl Positioned {
+    pub(super) fn new(shared: &Arc<Shared>, command: &EWrite, streams: Box<[StreamId]>) -> Self {
+        let takes_any = mutant!(shared.io, timestamp_becomes_position);
+        let unstamped =
+            command.events.iter().position(|it| it.event.timestamp_ms.is_none() || takes_any);
+        Self { shared: Arc::clone(shared), streams, unstamped }
+    }
+
+    /// Returns the position of the last event, if `result` tells it. That of a repeated write does not, because the first
+    /// attempt may have set other timestamps.
+    pub(crate) fn known(&self, result: &AppendResult) -> Option<Position> {
+        let time_ns =
+            result.events.get(self.unstamped.filter(|_| !result.duplicate)?)?.timestamp_ns;
+        Some(Position {
+            time_ns,
+            partition: result.partition_id,
+            sequence: result.last_partition_sequence,
+        })
+    }
+
+    /// Returns the position of the last event, and reads it if necessary. A failed read gives `None`, because an error
+    /// reply would deny that the write is stored.
+    pub(crate) async fn find(&self, result: &AppendResult) -> Option<Position> {
+        if let Some(position) = self.known(result) {
+            return Some(position);
+        }
+        let Shared { io, database, config, .. } = &*self.shared;
+        let read = position_at(database, result.partition_id, result.last_partition_sequence);
+        io.timeout(config.database.append_timeout, Box::pin(read)).await?.ok()?
+    }
+
+    pub(crate) fn reply(
+        &self,
+        result: AppendResult,
+        position: Option<Position>,
+        to: Dialect,
+    ) -> Reply {
+        Reply::written_at(result, &self.streams, position, to)
+    }
+}
+
+impl fmt::Debug for Positioned {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.debug_struct("Positioned").finish_non_exhaustive()
+    }
+}
+
+/// Whether every append that this node queues from now on gets a later position. A forwarded append carries the node's
+/// order clock to its leader.
+pub(super) fn has_passed(shared: &Shared, position: Position) -> bool {
+    position.partition.get() < shared.database.partition_count()
+        && (position.time_ns <= shared.database.local().order_clock_ns()
+            || mutant!(shared.io, queued_before_cause))
+}
+
+/// Raises the order clock to a position that another node has assigned.
+///
+/// The time never comes from the request, or a client could move all timestamps for good. A linearizable read of the
+/// partition raises the clock instead, through the commits that it waits for or through the reply of another node.
+pub(super) async fn pass(shared: &Shared, position: Position) -> Result<(), Refusal> {
+    if position.partition.get() < shared.database.partition_count() {
+        let read = shared.database.certain_end(position.partition);
+        let end = shared.io.timeout(shared.config.database.append_timeout, read).await;
+        if has_passed(shared, position) {
+            return Ok(());
+        }
+        end.ok_or(Refusal::PartitionUnavailable)?.map_err(errors::of_read)?;
+    }
+    Err(Refusal::PositionAhead { position })
+}

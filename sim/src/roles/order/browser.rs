@@ -1,0 +1,186 @@
+//! Reads from the position of a random event, through all partitions or within its key, and compares the pages with the
+//! log.
+
+use sierradb_io::Prng;
+use sierradb_protocol::command::{
+    AllStart, EAll, EAllFiltered, EGet, EGetPositioned, EReadFiltered, FilteredSources,
+};
+use sierradb_protocol::reply::{Fields, FoundEvents, FoundPage, TaggedEvent};
+use sierradb_protocol::{AnyCommand, Cursor, Filter, Key, Position, Selector, Value};
+use uuid::Uuid;
+
+use crate::history::Seen;
+use crate::oracle::filter::{Span, Wanted};
+use crate::oracle::order::{check_position, position};
+use crate::roles::{Link, Seat, pick};
+use crate::violation::{Checked, Violation, require};
+use crate::workload::answer;
+
+/// The maximum number of pages of one read.
+const PAGES: usize = 4;
+
+struct Browser<'a> {
+    seat: &'a Seat,
+    link: Link,
+    wanted: Wanted,
+    count: u64,
+    bytes: Option<u64>,
+    is_whole: bool,
+}
+
+pub(super) async fn browse(seat: &Seat, draw: &mut Prng) -> Checked {
+    // Connect first, so that the event belongs to the database at the other end.
+    let Some(link) = seat.connect_any(draw).await else { return Ok(()) };
+    let ghost = &seat.stage.world.ghost;
+    let floors: Vec<(u16, u64)> = (0..).zip(seat.floors()).filter(|it| it.1 > 0).collect();
+    let Some(&(partition, floor)) = draw.pick(&floors) else { return Ok(()) };
+    let event = ghost.borrow().events_from(partition, draw.below(floor)).next().cloned();
+    let Some(event) = event else { return Ok(()) };
+    let start = position(&ghost.borrow(), &event);
+    let mut selector = Selector::new();
+    match draw.below(3) {
+        0 => selector.names.push(event.name.clone()),
+        1 => selector.prefixes.push(event.stream.clone()),
+        _ => {}
+    }
+    let filter = if selector.is_empty() { Filter::default() } else { selector.into() };
+    let wanted = Wanted { filter, key: None };
+    let (count, bytes) =
+        (pick(draw, &[1, 2, 5, 30]), pick(draw, &[None, None, Some(1), Some(600)]));
+    let is_whole = draw.chance(1, 2);
+    let mut browser = Browser { seat, link, wanted, count, bytes, is_whole };
+    let get = EGetPositioned::new(EGet { event_id: Uuid::from_u128(event.id) });
+    if let Some(reply @ Value::Map(_)) = browser.ask(AnyCommand::EGetPositioned(get)).await? {
+        check_position(&ghost.borrow(), event.id, &reply)?;
+    }
+    browser.read_all(start).await?;
+    browser.wanted.key = Some(event.partition_key);
+    browser.read_key(&event).await
+}
+
+impl Browser<'_> {
+    /// Returns `None` if no reply arrives, or an error that a fault explains.
+    async fn ask(&mut self, command: AnyCommand) -> Result<Option<Value>, Violation> {
+        if !self.link.is_open() {
+            return Ok(None);
+        }
+        let since_ms = self.seat.healthy_since_ms();
+        let reply = self.link.ask(command.to_args()).await;
+        let Some(Value::Error { code, text }) = &reply else { return Ok(reply) };
+        let was_healthy = since_ms.is_some() && since_ms == self.seat.healthy_since_ms();
+        let is_explained = self.seat.excuses_read(*code, text, was_healthy)?;
+        require(is_explained, "order", "refused", || format!("{command:?} got {code} {text}"))
+            .map(|()| None)
+    }
+
+    async fn read_all(&mut self, start: Position) -> Checked {
+        let world = &self.seat.stage.world;
+        let all = EAll { cursor: Cursor::default(), count: Some(self.count) };
+        let mut read = EAllFiltered::new(all, self.wanted.filter.clone());
+        (read.start, read.bytes) = (Some(AllStart::Position(start)), self.bytes);
+        (read.is_ordered, read.with_position, read.is_whole) = (true, true, self.is_whole);
+        for _ in 0..PAGES {
+            let floors = self.seat.floors();
+            let Some(reply) = self.ask(AnyCommand::EAllFiltered(read.clone())).await? else {
+                break;
+            };
+            let page = FoundPage::read(&reply).map_err(answer::unreadable(&reply))?;
+            let events = self.take(&page.events)?;
+            let maps = Fields::of(&reply).and_then(|it| it.get("events")?.items());
+            for (event, map) in events.iter().zip(maps.map_err(answer::unreadable(&reply))?) {
+                let found = check_position(&world.ghost.borrow(), event.id, map)?;
+                // Undoing a trim can reveal an earlier event to a cursor.
+                require(found > start || event.is_removable(), "order", "repeated", || {
+                    format!("{read:?} from {start:?} got {found:?}")
+                })?;
+            }
+            let span = |(partition, &next): (u16, &u64)| {
+                let from = read.all.cursor.next.get(usize::from(partition)).copied();
+                Span {
+                    partition,
+                    start: from
+                        .unwrap_or_else(|| self.first_start(partition, start, next, &events)),
+                    next,
+                }
+            };
+            let spans: Vec<Span> = (0..world.partitions).zip(&page.cursor.next).map(span).collect();
+            self.check(&spans, &events, page.has_more, &floors)
+                .map_err(|it| it.during(format!("{read:?}")))?;
+            if !page.has_more {
+                break;
+            }
+            (read.start, read.all.cursor) = (None, page.cursor);
+        }
+        Ok(())
+    }
+
+    /// Returns the sequence at which the first page of a read from `origin` began, given that it ended at `next`. The log
+    /// can end with uncommitted events, so their number alone does not tell.
+    fn first_start(&self, partition: u16, origin: Position, next: u64, events: &[Seen]) -> u64 {
+        let ghost = self.seat.stage.world.ghost.borrow();
+        let early = ghost.events_from(partition, 0).take_while(|it| position(&ghost, it) <= origin);
+        let first = events.iter().find(|it| it.partition == partition);
+        (early.count() as u64).min(first.map_or(next, |it| it.sequence))
+    }
+
+    async fn read_key(&mut self, event: &Seen) -> Checked {
+        let (key, mut start) = (Uuid::from_u128(event.partition_key), event.sequence);
+        for _ in 0..PAGES {
+            let sources = FilteredSources::Key { key: Key::Uuid(key), from: Some(start) };
+            let mut read = EReadFiltered::new(sources, self.wanted.filter.clone());
+            (read.count, read.bytes, read.is_whole) = (Some(self.count), self.bytes, self.is_whole);
+            let floors = self.seat.floors();
+            let Some(reply) = self.ask(AnyCommand::EReadFiltered(read.clone())).await? else {
+                break;
+            };
+            let page = FoundEvents::read(&reply).map_err(answer::unreadable(&reply))?;
+            let (events, next) = (self.take(&page.events)?, page.next.first().map_or(0, |it| it.1));
+            let span = Span { partition: event.partition, start, next };
+            self.check(&[span], &events, page.has_more, &floors)
+                .map_err(|it| it.during(format!("{read:?}")))?;
+            if !page.has_more {
+                break;
+            }
+            start = next;
+        }
+        Ok(())
+    }
+
+    /// Checks received events against the filter and the model.
+    fn take(&self, events: &[TaggedEvent]) -> Result<Vec<Seen>, Violation> {
+        let world = &self.seat.stage.world;
+        world.advance()?;
+        let take = |event| {
+            let seen = self.wanted.complete(world, answer::seen(event))?;
+            world.event(&seen).map(|_| seen)
+        };
+        events.iter().map(take).collect()
+    }
+
+    /// Checks a page. `floors` has the number of events that clients had seen in each partition before its request.
+    fn check(&self, spans: &[Span], events: &[Seen], has_more: bool, floors: &[u64]) -> Checked {
+        let world = &self.seat.stage.world;
+        self.seat.stage.count("order: pages from positions");
+        let is_one =
+            events.first().map(|it| it.transaction_id) == events.last().map(|it| it.transaction_id);
+        let fits = events.len() as u64 <= self.count || (self.is_whole && is_one);
+        require(fits, "order", "page", || format!("got {} events", events.len()))?;
+        self.wanted.check_page(world, spans, events)?;
+        let has_all =
+            spans.iter().all(|it| floors.get(usize::from(it.partition)) <= Some(&it.next));
+        require(has_more || has_all, "order", "stale", || {
+            format!("{spans:?} end before {floors:?}")
+        })?;
+        self.wanted.check_order(world, spans, events)?;
+        let Some(last) = events.last().filter(|_| self.is_whole) else { return Ok(()) };
+        let ghost = world.ghost.borrow();
+        let time_ns = position(&ghost, last).time_ns;
+        let left = ghost
+            .events_from(last.partition, last.sequence + 1)
+            .take_while(|it| position(&ghost, it).time_ns == time_ns)
+            .find(|it| self.wanted.requires(&ghost, it));
+        require(left.is_none(), "order", "split", || {
+            format!("the page ends at {:?}, inside a transaction", last.position())
+        })
+    }
+}
