@@ -137,6 +137,8 @@ pub enum ParseError {
         "invalid AFTER {word}: expected a position of 36 lower-case hexadecimal digits, as WITHPOSITION returns it"
     )]
     InvalidAfter { word: Quoted },
+    #[error("REV cannot be combined with {option}")]
+    ReversedWith { option: &'static str },
     #[error("{option} works only with {needed}")]
     OptionNeeds { option: &'static str, needed: &'static str },
     #[error("{option} is missing: it is required, and takes milliseconds since 1970")]
@@ -303,6 +305,7 @@ impl ParseError {
             | Self::InvalidCursor { .. }
             | Self::InvalidAfter { .. }
             | Self::OptionNeeds { .. }
+            | Self::ReversedWith { .. }
             | Self::MissingOption { .. }
             | Self::InvalidFieldCount { .. }
             | Self::FieldCountMismatch { .. }

@@ -34,6 +34,7 @@ pub(super) const BUGS: &[Mutant] = &[
     server("timestamp_becomes_position", "the reply to a write takes a client's timestamp for the append time", 10),
     servers(5, "queued_before_cause", "a write with AFTER is queued before the order clock is raised", 60),
     server("short_search_splits", "with WHOLE, a search that runs out of work or bytes ends the batch", 30),
+    server("partial_span_returned", "a backward read returns a span that it has searched only partly", 30),
     servers(3, "flag_before_confirmation", "a feature is used before all nodes have enabled it", 85),
     servers(3, "notes_counted", "DBSIZE counts the streams of notes", 5),
     Mutant { beside: Some(RoleKind::Backup), ..servers(3, "moment_without_notes", "a backup snapshot does not count notes", 10) },

@@ -75,7 +75,7 @@ impl Entry {
     /// Whether an optional argument is left to the role `order`, which has the checks for it.
     pub(super) fn is_about_order(self, argument: &Argument) -> bool {
         matches!(self.command.name, "EALL" | "EGET" | "EREAD" | "EWRITE")
-            && matches!(argument.token, Some("WITHPOSITION" | "AFTER" | "WHOLE"))
+            && matches!(argument.token, Some("WITHPOSITION" | "AFTER" | "WHOLE" | "REV"))
     }
 
     /// Looks up the command and subcommand of `request`.

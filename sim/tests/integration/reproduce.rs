@@ -146,7 +146,7 @@ fn requests() -> Vec<Vec<Bytes>> {
             // `EREAD STREAMS` has no filter, and would take the keywords of one for stream ids.
             let has = |word| request.contains(&Bytes::from(word));
             if has("STREAMS")
-                && ["NAME", "PREFIX", "TAG", "OR", "SINCE", "NOPAYLOAD", "WHOLE"]
+                && ["NAME", "PREFIX", "TAG", "OR", "SINCE", "NOPAYLOAD", "WHOLE", "REV"]
                     .into_iter()
                     .any(has)
             {

@@ -192,6 +192,12 @@ pub(super) fn switch_on(switch: &mut bool, option: &'static str) -> Result<(), P
     }
 }
 
+/// Refuses the options that a backward read cannot have.
+pub(super) fn check_reversed(is_whole: bool, block_ms: Option<u64>) -> Result<(), ParseError> {
+    let option = if is_whole { Some("WHOLE") } else { block_ms.map(|_| "BLOCK") };
+    option.map_or(Ok(()), |option| Err(ParseError::ReversedWith { option }))
+}
+
 pub(super) fn subscription_id(args: &mut Args<'_>) -> Result<Uuid, ParseError> {
     let word = args.word()?;
     parse_uuid(&word).ok_or_else(|| ParseError::InvalidUuid {

@@ -2,7 +2,8 @@
 
 use crate::args::{Args, Upper};
 use crate::command::arguments::{
-    BLOCK, BYTES, COUNT, CURSOR, ReadLimits, WHOLE, WITHPOSITION, cursor, switch_on,
+    BLOCK, BYTES, COUNT, CURSOR, REV, ReadLimits, WHOLE, WITHPOSITION, check_reversed, cursor,
+    switch_on,
 };
 use crate::command::filter_options::{FILTER, FilterOptions, encode_filter};
 use crate::command::spec::{Argument, BASE, Flag, Spec};
@@ -33,6 +34,7 @@ pub(super) const SPEC: Spec = Spec {
         Argument::token("ORDERED", "ordered").optional(),
         WITHPOSITION,
         WHOLE,
+        REV,
         FILTER,
         COUNT,
         BYTES,
@@ -46,6 +48,7 @@ const OPTIONS: &[&str] = &[
     "ORDERED",
     "WITHPOSITION",
     "WHOLE",
+    "REV",
     "NAME",
     "PREFIX",
     "TAG",
@@ -94,6 +97,8 @@ pub struct EAllFiltered {
     pub with_position: bool,
     /// Whether the reply never ends inside a transaction. It needs `is_ordered`.
     pub is_whole: bool,
+    /// Whether the read returns the events before its start, newest first. It needs `is_ordered`.
+    pub is_reversed: bool,
 }
 
 /// A start of `EALL` other than a cursor.
@@ -117,6 +122,7 @@ impl EAllFiltered {
             start: None,
             with_position: false,
             is_whole: false,
+            is_reversed: false,
         }
     }
 
@@ -135,6 +141,9 @@ impl EAllFiltered {
         }
         if self.is_whole {
             words.keyword("WHOLE");
+        }
+        if self.is_reversed {
+            words.keyword("REV");
         }
         encode_filter(&self.filter, words);
         words.option("BYTES", self.bytes);
@@ -174,16 +183,21 @@ impl EAll {
                 b"ORDERED" => switch_on(&mut read.is_ordered, "ORDERED")?,
                 b"WITHPOSITION" => switch_on(&mut read.with_position, "WITHPOSITION")?,
                 b"WHOLE" => switch_on(&mut read.is_whole, "WHOLE")?,
+                b"REV" => switch_on(&mut read.is_reversed, "REV")?,
                 option if limits.take(option, args)? || filter.take(option, args)? => {}
                 _ => return Err(unknown_option(SPEC.name, OPTIONS, &word, ArgPosition::Elsewhere)),
             }
         }
         let (ReadLimits { count, bytes, block_ms }, filter) = (limits, filter.finish()?);
         read.all.count = count;
+        if read.is_reversed {
+            check_reversed(read.is_whole, block_ms)?;
+        }
         let of_order = [
             (matches!(start, Some(AllStart::Position(_))), "a position"),
             (read.with_position, "WITHPOSITION"),
             (read.is_whole, "WHOLE"),
+            (read.is_reversed, "REV"),
         ];
         let of_order =
             of_order.into_iter().find_map(|(is_given, option)| is_given.then_some(option));

@@ -2,8 +2,8 @@
 
 use crate::args::{Args, Upper};
 use crate::command::arguments::{
-    BLOCK, BYTES, COUNT, FROM, KEY_NAME, KEY_UUID, PARTITION_KEY, ReadLimits, STREAM_ID, WHOLE,
-    key_name, key_uuid, switch_on,
+    BLOCK, BYTES, COUNT, FROM, KEY_NAME, KEY_UUID, PARTITION_KEY, REV, ReadLimits, STREAM_ID,
+    WHOLE, check_reversed, key_name, key_uuid, switch_on,
 };
 use crate::command::epsub::EPSub;
 use crate::command::eread_filtered::{EReadFiltered, FilteredSources, key_start};
@@ -33,6 +33,7 @@ pub(super) const SPEC: Spec = Spec {
         "EREAD PARTITIONS * FROM LATEST BLOCK 4000",
         "EREAD PARTITIONS * NAME OrderPlaced NAME OrderPaid",
         "EREAD KEY school TAG course:7",
+        "EREAD KEY school TAG course:7 REV COUNT 1",
     ],
     arguments: &[
         Argument::new(
@@ -48,6 +49,7 @@ pub(super) const SPEC: Spec = Spec {
         ),
         FROM,
         WHOLE,
+        REV,
         FILTER,
         COUNT,
         BYTES,
@@ -82,7 +84,7 @@ impl ERead {
     fn parse(args: &mut Args<'_>) -> Result<AnyCommand, ParseError> {
         let mut sources = Sources::parse(args)?;
         let (mut limits, mut filter) = (ReadLimits::default(), FilterOptions::default());
-        let (mut has_from, mut is_whole) = (false, false);
+        let (mut has_from, mut is_whole, mut is_reversed) = (false, false, false);
         while let Some(word) = args.next_word() {
             match Upper::of(&word).as_bytes() {
                 b"FROM" if has_from => return Err(ParseError::AlreadySpecified { option: "FROM" }),
@@ -91,6 +93,7 @@ impl ERead {
                     has_from = true;
                 }
                 b"WHOLE" => switch_on(&mut is_whole, sources.for_key("WHOLE")?)?,
+                b"REV" => switch_on(&mut is_reversed, sources.for_key("REV")?)?,
                 option => {
                     let takes_filter = !matches!(sources, Sources::Streams(_));
                     if !(limits.take(option, args)? || takes_filter && filter.take(option, args)?) {
@@ -100,6 +103,9 @@ impl ERead {
             }
         }
         let (ReadLimits { count, bytes, block_ms }, filter) = (limits, filter.finish()?);
+        if is_reversed {
+            check_reversed(is_whole, block_ms)?;
+        }
         let plain = |sources| Ok(Command::ERead(Self { sources, count, bytes, block_ms }).into());
         let sources = match sources {
             Sources::Streams(streams) => return plain(ReadSources::Streams(streams)),
@@ -107,7 +113,9 @@ impl ERead {
                 return plain(ReadSources::Partitions(partitions));
             }
             Sources::Partitions(partitions) => FilteredSources::Partitions(partitions),
-            Sources::Key(key, from) => FilteredSources::Key { key, from },
+            Sources::Key(key, from) => {
+                FilteredSources::Key { key, from: from.filter(|_| has_from || !is_reversed) }
+            }
         };
         Ok(AnyCommand::EReadFiltered(EReadFiltered {
             sources,
@@ -116,6 +124,7 @@ impl ERead {
             bytes,
             block_ms,
             is_whole,
+            is_reversed,
         }))
     }
 
@@ -202,6 +211,7 @@ impl Sources {
             (Self::Key(..), _) => &[
                 "FROM",
                 "WHOLE",
+                "REV",
                 "NAME",
                 "PREFIX",
                 "TAG",

@@ -29,6 +29,8 @@ pub struct EReadFiltered {
     pub block_ms: Option<u64>,
     /// Whether the reply never ends inside a transaction. It needs [`FilteredSources::Key`].
     pub is_whole: bool,
+    /// Whether the read returns the events before its start, newest first. It needs [`FilteredSources::Key`].
+    pub is_reversed: bool,
 }
 
 /// The events that an [`EReadFiltered`] searches.
@@ -49,7 +51,15 @@ pub enum FilteredSources {
 impl EReadFiltered {
     /// Creates a read that has the default limits and does not block.
     pub fn new(sources: FilteredSources, filter: Filter) -> Self {
-        Self { sources, filter, count: None, bytes: None, block_ms: None, is_whole: false }
+        Self {
+            sources,
+            filter,
+            count: None,
+            bytes: None,
+            block_ms: None,
+            is_whole: false,
+            is_reversed: false,
+        }
     }
 
     /// Returns the requested `COUNT`, or the default if none was given.
@@ -66,13 +76,16 @@ impl EReadFiltered {
             }
             FilteredSources::Key { key, from } => {
                 encode_key(key, words);
-                words.option("FROM", from.filter(|from| *from > 0));
+                words.option("FROM", from.filter(|from| *from > 0 || self.is_reversed));
                 from.is_none()
             }
         };
         words.option("FROM", is_latest.then_some("LATEST"));
         if self.is_whole {
             words.keyword("WHOLE");
+        }
+        if self.is_reversed {
+            words.keyword("REV");
         }
         encode_filter(&self.filter, words);
         words.option("COUNT", self.count);

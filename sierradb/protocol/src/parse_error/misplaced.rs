@@ -44,7 +44,7 @@ const HINTS: &[(&[&str], &[&str], &str)] = &[
         "to read positions, use EALL with ORDERED, or EGET",
     ),
     (&["ESCAN", "EPSCAN"], &["BLOCK"], "to wait for new events, use EREAD"),
-    (&["EREAD", "EALL", "ESUB", "EPSUB"], &["REV"], "only ESCAN and EPSCAN read backwards"),
+    (&["ESUB", "EPSUB"], &["REV"], "only ESCAN, EPSCAN, EREAD KEY and EALL read backwards"),
     (
         &["EREAD", "EPSUB", "EGROUP CREATE", "EGROUP READ"],
         &["ORDERED"],

@@ -274,6 +274,9 @@ pub const IMPORT_WINDOW_BYTES: usize = 4 << 20;
 /// A filtered read searches for this many milliseconds, and then replies with the position that it has reached.
 pub(crate) const SEARCH_TIME_MS: u64 = 1_000;
 
+/// The matches that a span of a backward read may have beyond those that are wanted. A span with more is halved.
+pub(crate) const SPAN_SPARE_EVENTS: usize = 8;
+
 /// The factor by which a search from the end of a partition widens its steps while it finds nothing.
 pub(crate) const SPAN_GROWTH: u64 = 8;
 

@@ -37,13 +37,18 @@ pub(super) async fn sources_at_ends(reader: &Reader) -> Result<Sources, Refusal>
 }
 
 /// Returns one read source per partition, such that together they divide the order of all events at `start`.
-pub(super) async fn sources_in_order(reader: &Reader, start: AllStart) -> Result<Sources, Refusal> {
+pub(super) async fn sources_in_order(
+    reader: &Reader,
+    start: AllStart,
+    is_reversed: bool,
+) -> Result<Sources, Refusal> {
     let store = &reader.database;
     // No event can appear before the horizon any more, so the division is final.
     let horizon = &store.horizon().await?;
     let end_of = |it: PartitionId| horizon.ends.get(usize::from(it.get())).copied().unwrap_or(0);
     let is_early = |it: Position| match start {
         AllStart::Latest => it.time_ns <= horizon.time_ns,
+        AllStart::Position(position) if is_reversed => it < position,
         AllStart::Position(position) => it <= position,
     };
     let sources = sources_by(reader, |partition| async move {

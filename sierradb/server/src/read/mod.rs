@@ -4,6 +4,7 @@
 //! [`list`] lists streams. Subscriptions share [`starts`], [`batch`] and [`ahead`] with these reads.
 
 pub(crate) mod ahead;
+mod backward;
 pub(crate) mod batch;
 mod cursor;
 pub(crate) mod list;
@@ -16,4 +17,5 @@ pub(crate) mod plan;
 pub(crate) mod pull;
 pub(crate) mod scan;
 pub(crate) mod starts;
+mod tail;
 pub(crate) mod times;

@@ -49,14 +49,7 @@ impl Ordered<'_> {
     ) -> Result<BytesMut, Refusal> {
         let reader = self.reader;
 
-        let mut horizon = self.horizon().await?;
-        refuse_ahead(reader, &sources).await?;
-        if reader.database.may_have_removals() {
-            let buckets = 0..reader.database.bucket_count();
-            try_join_all(buckets.map(|it| reader.database.learn_removals(it)))
-                .await
-                .map_err(errors::of_read)?;
-        }
+        let mut horizon = self.begin(&sources).await?;
         let _blocked = self.plan.block_ms.map(|_| reader.metrics.block());
         let mut page = Page::new(self.plan.dialect);
         let (next, has_more) = loop {
@@ -86,6 +79,19 @@ impl Ordered<'_> {
         };
         let cursor = Cursor::sealed(0, next, reader.database.identity());
         Ok(page.finish(PageHead::All { cursor: &cursor, has_more }))
+    }
+
+    /// Establishes the first horizon, checks `sources` against it, and makes reads reflect all committed removals.
+    pub(super) async fn begin(&self, sources: &Sources) -> Result<Horizon, Refusal> {
+        let (reader, horizon) = (self.reader, self.horizon().await?);
+        refuse_ahead(reader, sources).await?;
+        if reader.database.may_have_removals() {
+            let buckets = 0..reader.database.bucket_count();
+            try_join_all(buckets.map(|it| reader.database.learn_removals(it)))
+                .await
+                .map_err(errors::of_read)?;
+        }
+        Ok(horizon)
     }
 
     /// Returns the number of trimmed events that a merge skipped while advancing from the positions in `sources` to

@@ -41,6 +41,8 @@ pub(crate) struct ReadPlan {
     pub(crate) with_position: bool,
     /// Whether the reply never ends inside a transaction. It needs a `search`.
     pub(crate) is_whole: bool,
+    /// Whether the read returns the events before its start, newest first. It needs a `search`.
+    pub(crate) is_reversed: bool,
 }
 
 /// The start positions of a read. The variant also determines the reply format.

@@ -24,7 +24,7 @@ use super::meter::Meter;
 use super::ordered::Ordered;
 use super::page::Page;
 use super::plan::{ReadPlan, Reader, SearchTime, Start};
-use super::starts;
+use super::{backward, starts};
 use crate::base::blocking::time_left;
 use crate::base::errors;
 use crate::base::knobs::SUBSCRIPTION_BATCH_EVENTS;
@@ -42,11 +42,14 @@ pub(crate) async fn run(
         Start::Sources(ReadSources::Partitions(it)) => starts::partitions(database, it).await?,
         Start::Key { key, from } => starts::key(database, *key, *from).await?,
         Start::Cursor { start: Some(start), is_ordered: true, .. } => {
-            Box::pin(sources_in_order(reader, *start)).await?
+            Box::pin(sources_in_order(reader, *start, plan.is_reversed)).await?
         }
         Start::Cursor { start: Some(_), .. } => Box::pin(sources_at_ends(reader)).await?,
         Start::Cursor { cursor, .. } => sources_at(reader, cursor).await?,
     };
+    if let Some(search) = plan.search.as_deref().filter(|_| plan.is_reversed) {
+        return Box::pin(backward::page(reader, plan, search, sources, meter)).await;
+    }
     if let Start::Cursor { is_ordered: true, .. } = plan.start {
         return Box::pin(Ordered { reader, plan }.page(sources, meter)).await;
     }

@@ -54,7 +54,8 @@ impl Judge {
             AnyCommand::EAllOrdered(it) => self.all(&it.all, &Wanted::default(), reply),
             AnyCommand::EGetPositioned(it) => self.get(it.get.event_id, reply),
             // The checks of pages need the sequences at which a forward read began.
-            AnyCommand::EAllFiltered(it) if it.start.is_some() => return None,
+            AnyCommand::EAllFiltered(it) if it.start.is_some() || it.is_reversed => return None,
+            AnyCommand::EReadFiltered(it) if it.is_reversed => return None,
             AnyCommand::EAllFiltered(it) => self.all(&it.all, &wanted(&it.filter), reply),
             AnyCommand::Base(Command::ERead(it)) => match &it.sources {
                 // The reply identifies a stream only by its id.

@@ -12,7 +12,7 @@ use uuid::Uuid;
 use crate::history::Seen;
 use crate::oracle::filter::{Span, Wanted};
 use crate::oracle::order::{check_position, position};
-use crate::roles::{Link, Seat, pick};
+use crate::roles::{Link, Seat, narrow, pick};
 use crate::violation::{Checked, Violation, require};
 use crate::workload::answer;
 
@@ -26,6 +26,7 @@ struct Browser<'a> {
     count: u64,
     bytes: Option<u64>,
     is_whole: bool,
+    is_reversed: bool,
 }
 
 pub(super) async fn browse(seat: &Seat, draw: &mut Prng) -> Checked {
@@ -47,8 +48,8 @@ pub(super) async fn browse(seat: &Seat, draw: &mut Prng) -> Checked {
     let wanted = Wanted { filter, key: None };
     let (count, bytes) =
         (pick(draw, &[1, 2, 5, 30]), pick(draw, &[None, None, Some(1), Some(600)]));
-    let is_whole = draw.chance(1, 2);
-    let mut browser = Browser { seat, link, wanted, count, bytes, is_whole };
+    let (is_whole, is_reversed) = pick(draw, &[(false, false), (true, false), (false, true)]);
+    let mut browser = Browser { seat, link, wanted, count, bytes, is_whole, is_reversed };
     let get = EGetPositioned::new(EGet { event_id: Uuid::from_u128(event.id) });
     if let Some(reply @ Value::Map(_)) = browser.ask(AnyCommand::EGetPositioned(get)).await? {
         check_position(&ghost.borrow(), event.id, &reply)?;
@@ -79,6 +80,7 @@ impl Browser<'_> {
         let mut read = EAllFiltered::new(all, self.wanted.filter.clone());
         (read.start, read.bytes) = (Some(AllStart::Position(start)), self.bytes);
         (read.is_ordered, read.with_position, read.is_whole) = (true, true, self.is_whole);
+        read.is_reversed = self.is_reversed;
         for _ in 0..PAGES {
             let floors = self.seat.floors();
             let Some(reply) = self.ask(AnyCommand::EAllFiltered(read.clone())).await? else {
@@ -90,7 +92,12 @@ impl Browser<'_> {
             for (event, map) in events.iter().zip(maps.map_err(answer::unreadable(&reply))?) {
                 let found = check_position(&world.ghost.borrow(), event.id, map)?;
                 // Undoing a trim can reveal an earlier event to a cursor.
-                require(found > start || event.is_removable(), "order", "repeated", || {
+                let is_beyond = if self.is_reversed {
+                    found < start
+                } else {
+                    found > start || event.is_removable()
+                };
+                require(is_beyond, "order", "repeated", || {
                     format!("{read:?} from {start:?} got {found:?}")
                 })?;
             }
@@ -118,6 +125,12 @@ impl Browser<'_> {
     /// can end with uncommitted events, so their number alone does not tell.
     fn first_start(&self, partition: u16, origin: Position, next: u64, events: &[Seen]) -> u64 {
         let ghost = self.seat.stage.world.ghost.borrow();
+        if self.is_reversed {
+            let early =
+                ghost.events_from(partition, 0).take_while(|it| position(&ghost, it) < origin);
+            let floor = self.seat.stage.world.ledger.borrow().sequence_floor(partition);
+            return (early.count() as u64).min(floor).max(next);
+        }
         let early = ghost.events_from(partition, 0).take_while(|it| position(&ghost, it) <= origin);
         let first = events.iter().find(|it| it.partition == partition);
         (early.count() as u64).min(first.map_or(next, |it| it.sequence))
@@ -129,6 +142,7 @@ impl Browser<'_> {
             let sources = FilteredSources::Key { key: Key::Uuid(key), from: Some(start) };
             let mut read = EReadFiltered::new(sources, self.wanted.filter.clone());
             (read.count, read.bytes, read.is_whole) = (Some(self.count), self.bytes, self.is_whole);
+            read.is_reversed = self.is_reversed;
             let floors = self.seat.floors();
             let Some(reply) = self.ask(AnyCommand::EReadFiltered(read.clone())).await? else {
                 break;
@@ -165,6 +179,9 @@ impl Browser<'_> {
             events.first().map(|it| it.transaction_id) == events.last().map(|it| it.transaction_id);
         let fits = events.len() as u64 <= self.count || (self.is_whole && is_one);
         require(fits, "order", "page", || format!("got {} events", events.len()))?;
+        if self.is_reversed {
+            return self.check_backward(spans, events, has_more);
+        }
         self.wanted.check_page(world, spans, events)?;
         let has_all =
             spans.iter().all(|it| floors.get(usize::from(it.partition)) <= Some(&it.next));
@@ -181,6 +198,27 @@ impl Browser<'_> {
             .find(|it| self.wanted.requires(&ghost, it));
         require(left.is_none(), "order", "split", || {
             format!("the page ends at {:?}, inside a transaction", last.position())
+        })
+    }
+
+    /// Checks that a backward page is the reverse of the forward read from its end to its start.
+    fn check_backward(&self, spans: &[Span], events: &[Seen], has_more: bool) -> Checked {
+        let world = &self.seat.stage.world;
+        let forward: Vec<Span> =
+            spans.iter().map(|it| Span { start: it.next, next: it.start, ..*it }).collect();
+        let events: Vec<Seen> = events.iter().rev().cloned().collect();
+        self.wanted.check_page(world, &forward, &events)?;
+        let ghost = world.ghost.borrow();
+        let left = spans
+            .iter()
+            .flat_map(|span| ghost.events_from(span.partition, 0).take(narrow(span.next)));
+        let newest_left =
+            left.filter(|it| self.wanted.requires(&ghost, it)).map(|it| position(&ghost, it)).max();
+        let positions: Vec<_> =
+            newest_left.into_iter().chain(events.iter().map(|it| position(&ghost, it))).collect();
+        let is_right = positions.is_sorted() && has_more == spans.iter().any(|it| it.next > 0);
+        require(is_right, "order", "backward", || {
+            format!("{spans:?} with has_more {has_more} has {positions:?}")
         })
     }
 }

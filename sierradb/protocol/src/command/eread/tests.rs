@@ -67,7 +67,7 @@ fn eread_eall_and_estreams_parse_errors_identify_the_invalid_argument() {
         ("EALL x", "INVALIDARG invalid cursor 'x': expected 0, or the cursor of an earlier reply"),
         (
             "EALL 0 KEY a",
-            "INVALIDARG unknown option 'KEY' for EALL: expected ORDERED, WITHPOSITION, WHOLE, NAME, PREFIX, TAG, OR, SINCE, NOPAYLOAD, COUNT, BYTES or BLOCK",
+            "INVALIDARG unknown option 'KEY' for EALL: expected ORDERED, WITHPOSITION, WHOLE, REV, NAME, PREFIX, TAG, OR, SINCE, NOPAYLOAD, COUNT, BYTES or BLOCK",
         ),
         ("EALL 0 ORDERED ORDERED", "INVALIDARG ordered already specified"),
         ("EALL 0 ORDERED COUNT", "INVALIDARG missing value for COUNT"),

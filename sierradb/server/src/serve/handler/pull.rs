@@ -34,8 +34,8 @@ pub(super) fn read_filtered(caller: &Caller<'_>, command: EReadFiltered) -> Resu
         }
     };
     let (plan, search) = (plan(caller, count, command.bytes, from), Some(search));
-    let EReadFiltered { block_ms, is_whole, .. } = command;
-    Ok(start(caller, Request::Events(ReadPlan { search, block_ms, is_whole, ..plan })))
+    let EReadFiltered { block_ms, is_whole, is_reversed, .. } = command;
+    Ok(start(caller, Request::Events(ReadPlan { search, block_ms, is_whole, is_reversed, ..plan })))
 }
 
 pub(super) fn all(caller: &Caller<'_>, all: EAll, is_ordered: bool) -> Work {
@@ -49,9 +49,18 @@ pub(super) fn all(caller: &Caller<'_>, all: EAll, is_ordered: bool) -> Work {
 }
 
 pub(super) fn all_filtered(caller: &Caller<'_>, command: EAllFiltered) -> Result<Work, Refusal> {
-    let EAllFiltered { all, filter, bytes, block_ms, is_ordered, with_position, is_whole, .. } =
-        command;
-    let search = (!is_ordered || is_whole || !filter.is_empty())
+    let EAllFiltered {
+        all,
+        filter,
+        bytes,
+        block_ms,
+        is_ordered,
+        with_position,
+        is_whole,
+        is_reversed,
+        ..
+    } = command;
+    let search = (!is_ordered || is_whole || is_reversed || !filter.is_empty())
         .then(|| hold(caller, &filter))
         .transpose()?;
     let plan = plan(
@@ -62,7 +71,14 @@ pub(super) fn all_filtered(caller: &Caller<'_>, command: EAllFiltered) -> Result
     );
     Ok(start(
         caller,
-        Request::Events(ReadPlan { search, block_ms, with_position, is_whole, ..plan }),
+        Request::Events(ReadPlan {
+            search,
+            block_ms,
+            with_position,
+            is_whole,
+            is_reversed,
+            ..plan
+        }),
     ))
 }
 
@@ -93,6 +109,7 @@ fn plan(caller: &Caller<'_>, count: u64, bytes: Option<u64>, start: Start) -> Re
         dialect,
         with_position: false,
         is_whole: false,
+        is_reversed: false,
     }
 }
 

@@ -66,7 +66,11 @@ fn error_for_an_option_on_the_wrong_command_suggests_a_working_alternative() {
         ),
         ("ESCAN s - + NAME E", "; filters need EREAD KEY", "EREAD KEY s NAME E"),
         ("ESCAN s - + BLOCK 1", "; to wait for new events", "EREAD STREAMS s BLOCK 1"),
-        ("EALL 0 REV", "; only ESCAN and EPSCAN read backwards", "EPSCAN 0 - + REV"),
+        (
+            "EPSUB 0 REV",
+            "; only ESCAN, EPSCAN, EREAD KEY and EALL read backwards",
+            "EPSCAN 0 - + REV",
+        ),
         ("EREAD PARTITIONS * ORDERED", "; only EALL reads", "EALL 0 ORDERED"),
     ] {
         let refused = client.refused(mistake);

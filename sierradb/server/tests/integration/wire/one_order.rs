@@ -1,10 +1,13 @@
 //! Positions in the order of all events, and the reads and writes that use them.
 
+use std::time::Duration;
+
 use sierradb_io::Prng;
+use sierradb_io::sim::search_size;
 use sierradb_protocol::Value;
 
 use crate::resp::{Client, Fields, get};
-use crate::wire::harness::{TestServer, connected};
+use crate::wire::harness::{TestServer, connected, timed};
 
 /// Stores 30 transactions of one to five events under four keys, and returns all events in order. The names alternate
 /// between `E0` and `E1`.
@@ -168,6 +171,9 @@ fn invalid_options_are_named_and_change_nothing() {
         ("EWRITE * CHECK TAG t AFTER $ EVENT s E", "AFTER must come before"),
         ("EWRITE * EVENT s E WITHPOSITION", "WITHPOSITION must come before"),
         ("EALL $ ORDERED", "the position $ is beyond"),
+        ("EALL LATEST REV", "REV works only with ORDERED"),
+        ("EALL LATEST ORDERED REV BLOCK 1", "REV cannot be combined with BLOCK"),
+        ("EREAD KEY k REV WHOLE", "REV cannot be combined with WHOLE"),
         ("EALL $", "a position works only with ORDERED"),
         ("EALL 0 WITHPOSITION", "WITHPOSITION works only with ORDERED"),
         ("EREAD PARTITIONS * WHOLE", "WHOLE works only with EREAD KEY"),
@@ -182,4 +188,66 @@ fn invalid_options_are_named_and_change_nothing() {
     client.fails("EXEC", "EXECABORT");
     assert_eq!(client.call("DBSIZE"), Value::Integer(0));
     assert_eq!(client.counter("server", "order_clock_ahead_ms"), 0);
+}
+
+#[test]
+fn backward_pages_equal_the_reversed_forward_read() {
+    let (_server, mut client) = connected();
+    let all = fill(&mut client);
+    for (at, event) in all.iter().enumerate().step_by(7) {
+        let found = pages(
+            &mut client,
+            "EALL $ ORDERED REV WITHPOSITION COUNT 9",
+            &event.string("position"),
+        );
+        assert!(found.concat().iter().rev().eq(&all[..at]), "before event {at}");
+    }
+    for name in ["E1", "E0"] {
+        client.store(&format!("EWRITE * KEY k1{}", format!(" EVENT big {name}").repeat(150)));
+    }
+    client.call("ETRIM big BEFORE 20 KEY k1");
+    for read in [
+        "EALL $ ORDERED",
+        "EALL $ ORDERED NAME E1",
+        "EREAD KEY k1 FROM $",
+        "EREAD KEY k1 FROM $ NAME E1",
+    ] {
+        let all = pages(&mut client, read, "0").concat();
+        for limit in ["COUNT 1", "COUNT 7", "COUNT 1000", "BYTES 1", "BYTES 900"] {
+            let found = pages(&mut client, &format!("{read} REV {limit}"), "LATEST");
+            assert!(found.concat().iter().rev().eq(&all), "{read} {limit}");
+        }
+    }
+    assert_eq!(client.call("EREAD KEY k1 REV COUNT 1000").int("trimmed"), 20);
+    assert_eq!(client.call("EREAD KEY k1 FROM 0 REV").list("events"), []);
+    assert_ne!(get(&client.call("EREAD KEY k1 FROM 9999 REV"), "ahead"), Value::Null);
+}
+
+#[test]
+fn the_newest_match_is_found_quickly_however_old_and_dense_the_matches_are() {
+    let (_server, mut client) = connected();
+    let half = search_size(10, 500);
+    client.store("EWRITE * KEY k EVENT s Rare TAG rare");
+    for name in ["Old", "New"] {
+        client.store_many(
+            half,
+            &format!("EWRITE * KEY k{}", format!(" EVENT s {name}").repeat(1_000)),
+        );
+    }
+    for read in ["EREAD KEY k", "EALL LATEST ORDERED"] {
+        for (filter, writes) in
+            [("TAG rare", 0), ("NAME Rare", 0), ("NAME Old", half), ("NAME New", 2 * half)]
+        {
+            let request = format!("{read} REV {filter} COUNT 1");
+            let (page, took) =
+                (0..20).map(|_| timed(|| client.call(&request))).min_by_key(|it| it.1).unwrap();
+            assert_eq!(
+                page.list("events")[0].int("partition_sequence"),
+                i64::try_from(writes * 1_000).unwrap()
+            );
+            println!("{request} took {took:?}");
+            // Only the long search runs against optimised libraries.
+            assert!(took < Duration::from_millis(search_size(200, 10)), "{request} took {took:?}");
+        }
+    }
 }
