@@ -85,16 +85,33 @@ fn only_the_first_ordered_read_after_an_upgrade_requires_all_nodes_to_be_up() {
 
 #[test]
 fn after_keeps_an_effect_behind_its_cause_through_all_nodes_and_50_changes_of_leader() {
-    let units = grown(&[]);
+    // Each new leader of bucket 0 advances its clock. The leader of bucket 1 has no replica that would tell it.
+    let units = grown(&[("SIERRA_REPLICATION_FACTOR", "2")]);
+    let buckets = call(&units[0], "ECLUSTER PARTITIONS");
+    let holders: Vec<_> =
+        buckets.items()[0].list("replicas").iter().map(|it| it.number("node_id")).collect();
+    let outsider = (0..3).find(|node| !holders.contains(node)).unwrap();
+    call(&units[0], &format!("ECLUSTER TRANSFER 1 {outsider}"));
     let mut cause = "0".repeat(36);
-    for (number, unit) in (0..150).zip(units.iter().cycle()) {
-        if number % 3 == 0 {
-            call(unit, &format!("ECLUSTER TRANSFER 0 {}", (number / 3 + 1) % 3));
+    for (number, unit) in (0..200).zip(units.iter().cycle()) {
+        if number % 4 == 0 {
+            call(unit, &format!("ECLUSTER TRANSFER 0 {}", holders[number / 4 % 2]));
         }
         let write = format!("EWRITE w WITHPOSITION AFTER {cause} EVENT s{number} {number}");
         let effect = call(unit, &write).text("position");
         assert!(effect > cause, "{write} got {effect}");
         cause = effect;
     }
-    units.iter().for_each(|unit| assert_replays(unit, 150));
+    for unit in &units {
+        assert_replays(unit, 200);
+        let page = call(unit, &format!("EALL {cause} ORDERED REV WITHPOSITION"));
+        let names = |page: &Reply| {
+            Vec::from_iter(
+                page.list("events").iter().map(|it| it.text("event_name").parse::<u64>().unwrap()),
+            )
+        };
+        assert_eq!(names(&page), Vec::from_iter((99..199).rev()));
+        let rest = format!("EALL {} ORDERED WHOLE", page.list("events")[99].text("position"));
+        assert_eq!(names(&call(unit, &rest)), Vec::from_iter(100..200));
+    }
 }
