@@ -278,7 +278,7 @@ pub const PROMISES: [Promise; 42] = [
     ).counted_by("find: names"),
     promise(
         "P35",
-        "A consumer group delivers every matching event until it is done or parked, in the order of its stream, and leases a partition to one worker at a time",
+        "A consumer group delivers every matching event until it is done or parked, in the order of its stream, and leases each lane of a partition to one worker at a time",
         &["group"],
         "all",
         &[Everything],

@@ -67,6 +67,21 @@ pub const LEASE_MIN_MS: u64 = 100;
 /// The maximum lease duration of a consumer group, in milliseconds.
 pub const LEASE_MAX_MS: u64 = 3_600_000;
 
+/// The longest delay of `EGROUP FAIL`, in milliseconds: one hour.
+pub const FAIL_DELAY_MAX_MS: u64 = 3_600_000;
+
+/// The longest `DELAY` of a consumer group, in milliseconds: 366 days.
+pub const GROUP_DELAY_MAX_MS: u64 = 366 * 86_400_000;
+
+/// The shortest `REVISIT` of a consumer group, in milliseconds.
+pub const REVISIT_MIN_MS: u64 = 1_000;
+
+/// The longest `REVISIT` of a consumer group, in milliseconds: one day.
+pub const REVISIT_MAX_MS: u64 = 86_400_000;
+
+/// The largest `LANES` of a consumer group.
+pub const LANES_MAX: u8 = 32;
+
 /// The largest `COUNT` of `EGROUP READ`.
 pub const GROUP_BATCH_MAX: u64 = 10_000;
 

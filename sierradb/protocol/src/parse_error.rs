@@ -187,6 +187,14 @@ pub enum ParseError {
     InvalidConsumerName { word: Quoted },
     #[error("EGROUP CREATE needs FROM 0 for all events, or FROM LATEST for new ones")]
     MissingGroupStart,
+    #[error("EGROUP SEEK needs FROM: give 0, LATEST, MAP, or CURRENT to keep the positions")]
+    MissingSeekStart,
+    #[error("ALL cannot be combined with a filter: ALL removes the filter of the group")]
+    AllWithFilter,
+    #[error("EGROUP UPDATE needs a setting: give LEASE, TRIES, DELAY, REVISIT or PAUSED")]
+    EmptyGroupUpdate,
+    #[error("invalid PAUSED {word}: expected yes or no")]
+    InvalidPaused { word: Quoted },
     #[error("invalid {what} {word}: expected a number from {min} to {max}")]
     OutOfRange { what: &'static str, word: Quoted, min: u64, max: u64 },
     #[error(
@@ -321,6 +329,10 @@ impl ParseError {
             | Self::InvalidGroupName { .. }
             | Self::InvalidConsumerName { .. }
             | Self::MissingGroupStart
+            | Self::MissingSeekStart
+            | Self::AllWithFilter
+            | Self::EmptyGroupUpdate
+            | Self::InvalidPaused { .. }
             | Self::OutOfRange { .. }
             | Self::MissingWriteId { .. }
             | Self::EventIdWithWriteId

@@ -229,7 +229,7 @@ pub enum Refusal {
     #[error("group '{group}' exists with other arguments: use another name, or delete it first")]
     GroupExists { group: GroupName },
     #[error(
-        "group '{group}' exists with other arguments: the request differs in {}. Use another name, or delete the group and its positions first",
+        "group '{group}' exists with other arguments: the request differs in {}. Use another name, or change the group with EGROUP UPDATE or EGROUP SEEK",
         .options.join(", ")
     )]
     GroupDiffers { group: GroupName, options: Vec<&'static str> },
@@ -243,8 +243,20 @@ pub enum Refusal {
         "bucket {bucket} has no leader; the request may or may not have taken effect, and is safe to retry"
     )]
     NoGroupLeader { bucket: u16 },
-    #[error("other clients are creating or deleting groups")]
+    #[error("other clients are creating, changing or deleting groups")]
     GroupsContended,
+    #[error("this database has room for {limit} lanes in this group: lower LANES")]
+    TooManyLanes { limit: usize },
+    #[error("group '{group}' is paused: continue with EGROUP UPDATE {group} PAUSED no")]
+    GroupPaused { group: GroupName },
+    #[error(
+        "partition {partition} has parked streams, whose events would be lost if it kept its position: finish them with EGROUP RETRY, or give a position"
+    )]
+    SeekPastParked { partition: PartitionId },
+    #[error(
+        "the leader of bucket {bucket} runs a release without this EGROUP request; upgrade all nodes first"
+    )]
+    OldGroupLeader { bucket: u16 },
     #[error(
         "delivery {delivery} of partition {partition} has expired or ended: stop working on its events and read again"
     )]
@@ -395,6 +407,10 @@ impl Refusal {
             | Self::GroupDiffers { .. }
             | Self::GroupFiltersTooLarge { .. }
             | Self::TooManyGroups { .. }
+            | Self::TooManyLanes { .. }
+            | Self::GroupPaused { .. }
+            | Self::SeekPastParked { .. }
+            | Self::OldGroupLeader { .. }
             | Self::BeyondBatch { .. }
             | Self::NotInBatch { .. }
             | Self::RetryOutOfRange { .. }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use sierradb_protocol::command::{AllStart, EAllFiltered, EGroup, EWrite, Profile};
-use sierradb_protocol::{AnyCommand, Command, Cursor, Delivery, PartitionId};
+use sierradb_protocol::{AnyCommand, Command, Cursor, Delivery, GroupName, PartitionId};
 
 use super::compare::acknowledged;
 use super::connection::Exchange;
@@ -54,21 +54,9 @@ impl Translation {
                 EGroup::Ack { group, delivery, next }
                 | EGroup::Release { group, delivery, next }
                 | EGroup::Park { group, delivery, sequence: next, .. },
-            ) => {
-                match self.deliveries.get(&(group.to_string(), delivery.partition, delivery.number))
-                {
-                    Some((end, batch)) => {
-                        if (delivery.partition.get(), *end) != (batch.partition, batch.next) {
-                            *next = similar_position(batch, end.saturating_sub(*next));
-                        }
-                        *delivery = Delivery {
-                            partition: PartitionId(batch.partition),
-                            number: batch.number,
-                        };
-                    }
-                    None if has_succeeded => return Err("the replay has no such delivery"),
-                    None => {}
-                }
+            ) => self.delivery(op, group, delivery, Some(next))?,
+            AnyCommand::EGroup(EGroup::Fail { group, delivery, sequence, .. }) => {
+                self.delivery(op, group, delivery, sequence.as_mut())?
             }
             _ => {}
         }
@@ -87,6 +75,32 @@ impl Translation {
             }
         }
         Ok(AnyCommand::from_args(&words).unwrap_or(command))
+    }
+
+    /// Replaces a recorded delivery, and a sequence in its batch, with those of the replay.
+    fn delivery(
+        &self,
+        op: &Op,
+        group: &GroupName,
+        delivery: &mut Delivery,
+        next: Option<&mut u64>,
+    ) -> Result<(), &'static str> {
+        let Some((end, batch)) =
+            self.deliveries.get(&(group.to_string(), delivery.partition, delivery.number))
+        else {
+            return if op.outcome == "ok" {
+                Err("the replay has no such delivery")
+            } else {
+                Ok(())
+            };
+        };
+        if let Some(next) = next
+            && (delivery.partition.get(), *end) != (batch.partition, batch.next)
+        {
+            *next = similar_position(batch, end.saturating_sub(*next));
+        }
+        *delivery = Delivery { partition: PartitionId(batch.partition), number: batch.number };
+        Ok(())
     }
 
     /// Pairs the values in a reply with those in the record.

@@ -6,6 +6,7 @@
 //! succeeds.
 
 mod replies;
+mod settings;
 
 use std::collections::BTreeMap;
 
@@ -25,11 +26,16 @@ const SLACK_MS: u64 = 25;
 /// A partition and a stream id.
 pub type Stream = (u16, Bytes);
 
+/// A partition and the number of one of its lanes.
+type Lane = (u16, u8);
+
 /// A batch that a worker has received.
 #[derive(Debug, Clone)]
 pub struct Batch {
     /// The partition of the events.
     pub partition: u16,
+    /// The lane of the events.
+    pub lane: u8,
     /// The delivery number.
     pub number: u64,
     /// The position that a worker sends in `EGROUP ACK` to acknowledge the whole batch.
@@ -43,6 +49,10 @@ pub struct Batch {
 struct Lease {
     consumer: String,
     received_ms: u64,
+    /// The shortest `LEASE` that the delivery can have.
+    duration_ms: u64,
+    /// The end of the wait that a `FAIL` of this delivery has certainly begun, or 0.
+    backoff_until_ms: u64,
     /// When the `READ`, or the last `ACK` that renewed the lease, was sent.
     renewed_ms: u64,
     /// When the worker first sent a request that may end or replace the lease.
@@ -73,9 +83,19 @@ pub struct GroupModel {
     pub clock_ms: Option<u64>,
     /// The group's filter.
     pub wanted: Wanted,
-    /// The group's `LEASE` duration.
+    /// The shortest `LEASE` that the group may have.
     pub lease_ms: u64,
-    /// Whether the group has a retry limit, after which the server parks a stream automatically.
+    /// Every `LEASE` that was requested.
+    pub lease_settings: Vec<u64>,
+    /// The group's `LANES`.
+    pub lanes: u8,
+    /// The group's `DELAY`.
+    pub delay_ms: u64,
+    /// Whether the group may have `REVISIT`.
+    pub has_revisit: bool,
+    /// Whether a `FAIL` had a reason, which a stream can be parked with.
+    pub has_fail_reasons: bool,
+    /// Whether the group may have `TRIES` or `REVISIT`, with which the server parks a stream automatically.
     pub has_tries: bool,
     /// The group's `TRIES`, for the checks of the role `groups`.
     pub max_tries: Option<u32>,
@@ -96,8 +116,8 @@ pub struct GroupModel {
     acknowledged: BTreeMap<u128, u64>,
     /// For each stream, the version before which `EGROUP RETRY … FROM` may have skipped events.
     skipped: BTreeMap<Stream, u64>,
-    /// Leases by partition and delivery number.
-    leases: BTreeMap<(u16, u64), Lease>,
+    /// Leases by lane and delivery number.
+    leases: BTreeMap<(Lane, u64), Lease>,
     /// `EGROUP PARK` requests, keyed by the number of restores and recoveries so far, the partition and the delivery
     /// number.
     parks: BTreeMap<(usize, u16, u64), Park>,
@@ -112,6 +132,14 @@ fn stream_of(event: &Seen) -> Stream {
 }
 
 impl Batch {
+    fn lane(&self) -> Lane {
+        (self.partition, self.lane)
+    }
+
+    fn key(&self) -> (Lane, u64) {
+        (self.lane(), self.number)
+    }
+
     fn before(&self, next: u64) -> impl Iterator<Item = &Seen> {
         self.events.iter().take_while(move |it| it.sequence < next)
     }
@@ -167,8 +195,8 @@ impl GroupModel {
         consumer: &str,
         sent_ms: u64,
     ) -> Checked {
-        let (partition, number) = (batch.partition, batch.number);
-        let mut later = self.leases.range((partition, number)..=(partition, u64::MAX));
+        let (lane, number) = batch.key();
+        let mut later = self.leases.range((lane, number)..=(lane, u64::MAX));
         let earlier = later.find(|(key, it)| key.1 == number || it.received_ms < sent_ms);
         require(earlier.is_none(), "group", "number-fell", || {
             format!("delivery {number:#x}, requested at {sent_ms} ms, follows {earlier:?}")
@@ -178,13 +206,16 @@ impl GroupModel {
             consumer: consumer.to_owned(),
             received_ms: self.clock_ms.unwrap_or_else(now_ms),
             renewed_ms: sent_ms,
+            duration_ms: self.lease_ms,
+            backoff_until_ms: 0,
             left_ms: None,
             was_ended: false,
             tries: 0,
             ids: Vec::new(),
         };
-        self.leases.insert((partition, number), lease);
-        self.check_leases(partition)
+        self.leases.insert((lane, number), lease);
+        self.check_backoffs(batch)?;
+        self.check_leases(lane)
     }
 
     fn check_event(&self, ghost: &Ghost, batch: &Batch, event: &Seen) -> Checked {
@@ -193,6 +224,8 @@ impl GroupModel {
             || format!("delivery {number:#x} has {stream:?} at sequence {}", event.sequence);
         let start = self.starts.get(&event.partition).map_or(0, |it| it.0);
         require(self.wanted.passes(event) && event.sequence >= start, "group", "unwanted", place)?;
+        let lane = xxhash_rust::xxh3::xxh3_64(&event.stream) % u64::from(self.lanes.max(1));
+        require(lane == u64::from(batch.lane), "group", "wrong-lane", place)?;
 
         let ids = ghost.ids_of(event.partition, Some(&event.stream)).iter();
         let earlier = ids.take(usize::try_from(event.version).unwrap_or(0)).rev();
@@ -221,15 +254,15 @@ impl GroupModel {
         })
     }
 
-    /// Checks that no delivery of a partition was received while the previous delivery's lease was certainly still
+    /// Checks that no delivery of a lane was received while the previous delivery's lease was certainly still
     /// valid.
-    fn check_leases(&self, partition: u16) -> Checked {
-        let leases = self.leases.range((partition, 0)..=(partition, u64::MAX));
+    fn check_leases(&self, lane: Lane) -> Checked {
+        let leases = self.leases.range((lane, 0)..=(lane, u64::MAX));
         leases.clone().zip(leases.skip(1)).try_for_each(|(old, new)| {
-            let expiry_ms = old.1.renewed_ms + self.lease_ms - SLACK_MS;
+            let expiry_ms = old.1.renewed_ms + old.1.duration_ms - SLACK_MS;
             let end_ms = old.1.left_ms.map_or(expiry_ms, |it| it.min(expiry_ms));
             require(end_ms <= new.1.received_ms, "group", "leases-overlap", || {
-                format!("with a lease of {} ms, {old:?} overlaps {new:?}", self.lease_ms)
+                format!("{old:?} overlaps {new:?}")
             })
         })
     }
@@ -237,7 +270,7 @@ impl GroupModel {
     /// Records that a worker is sending an `ACK`, `RELEASE` or `PARK` for the events before `next`. Returns whether the
     /// server may accept it.
     pub fn finishing(&mut self, batch: &Batch, next: u64, ends: bool) -> bool {
-        let key = (batch.partition, batch.number);
+        let key = batch.key();
         let is_replaced = self.leases.range(key..=(key.0, u64::MAX)).nth(1).is_some();
         let Some(lease) = self.leases.get_mut(&key) else { return true };
         if is_replaced && !lease.was_ended {
@@ -258,10 +291,10 @@ impl GroupModel {
     /// Fails if the renewed lease overlaps the next lease.
     pub fn finished(&mut self, batch: &Batch, next: u64, sent_ms: u64) -> Checked {
         self.acknowledged.extend(batch.before(next).map(|it| (it.id, batch.number)));
-        if let Some(lease) = self.leases.get_mut(&(batch.partition, batch.number)) {
+        if let Some(lease) = self.leases.get_mut(&batch.key()) {
             lease.renewed_ms = sent_ms;
         }
-        self.check_leases(batch.partition)
+        self.check_leases(batch.lane())
     }
 
     /// Records that an `ACK`, `RELEASE` or `PARK` registered with [`Self::finishing`] definitely had no effect.
@@ -338,7 +371,7 @@ impl GroupModel {
         require(lost.is_none(), "group", "park-lost", || format!("{listed:?} lacks {lost:?}"))?;
         let is_explained = |it: &ParkedStream| {
             self.parks.values().any(|park| park.stream == stream(it))
-                || (self.has_tries && it.reason.starts_with("failed "))
+                || (self.has_tries && (it.reason.starts_with("failed ") || self.has_fail_reasons))
         };
         require(listed.iter().all(is_explained), "group", "park-invented", || format!("{listed:?}"))
     }

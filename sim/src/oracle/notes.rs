@@ -47,12 +47,13 @@ impl Notes {
                 | b"enabled-brace-keys"
                 | b"enabled-single-key"
                 | b"enabled-groups"
+                | b"enabled-group-settings"
                 | b"enabled-users"
                 | b"enabled-redaction"
                 | b"enabled-trim",
-            ) => bucket == 0 && note.version < 6,
+            ) => bucket == 0 && note.version < 7,
             (b"users", b"part" | b"replaced" | b"changed") => bucket == 0,
-            (b"groups", b"created" | b"deleted") => bucket == 0,
+            (b"groups", b"created" | b"updated" | b"deleted") => bucket == 0,
             (b"progress", b"progress") | (b"removals", _) => true,
             (b"retention", b"rules") => bucket == 0,
             _ => false,
@@ -60,7 +61,9 @@ impl Notes {
         let is_removal = is_of_removals(note);
         let is_payload_right = match &*note.name {
             _ if is_removal => !note.payload.is_empty(),
-            b"created" | b"progress" => serde_json::from_slice::<IgnoredAny>(&note.payload).is_ok(),
+            b"created" | b"updated" | b"progress" => {
+                serde_json::from_slice::<IgnoredAny>(&note.payload).is_ok()
+            }
             b"deleted" => GroupName::new(&note.payload).is_ok(),
             b"part" => !note.payload.is_empty(),
             b"replaced" | b"changed" => stored::split(note).is_some(),
@@ -144,7 +147,7 @@ pub fn check_manifests(stage: &Stage, is_settled: bool) -> Checked {
             "order" | "groups" | "redaction" | "trim" if is_new_cluster(&fleet.spec, machine) => {
                 true
             }
-            "groups" => fleet.spec.has_groups(),
+            "groups" | "group-settings" => fleet.spec.has_groups(),
             "users" => may_share,
             "redaction" | "trim" => fleet.spec.has_removals(),
             "notes" => {

@@ -154,6 +154,21 @@ pub fn near_wall_clock(stage: &Stage, sent_ms: u64, time_ns: u64) -> Checked {
     })
 }
 
+/// Checks that a wall clock can have reached `time_ns`, in a run without jumps of the clocks.
+///
+/// # Errors
+/// Fails if that time is still ahead.
+pub fn is_due(stage: &Stage, time_ns: u64) -> Checked {
+    let (clock, now_ms) = (&stage.fleet.machine(0).host.config().clock, now_ms());
+    let most_ms =
+        clock.epoch_ms + now_ms + now_ms / 1_000 + 2 * stage.fleet.spec.settings.tick_ms + 2;
+    let early_ms =
+        i128::from(time_ns / NANOS_PER_MILLI) - i128::from(most_ms) - i128::from(clock.offset_ms);
+    require(early_ms <= 0, "group", "early", || {
+        format!("an event came {early_ms} ms before the end of its DELAY")
+    })
+}
+
 /// Checks the result of a search for the first position at or after `time_ms`. `floor` is the end that clients had
 /// observed before the request.
 ///

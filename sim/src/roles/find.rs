@@ -51,8 +51,8 @@ const STEPS: (u64, u64) = (14, 14);
 /// The number of `Strict` steps, and of `Recall` steps.
 const KEY_STEPS: usize = 3;
 /// The roles that choose no keys of their own, and can therefore run under the key rule `single`.
-const SINGLE_KEY_ROLES: [RoleKind; 4] =
-    [RoleKind::Find, RoleKind::Members, RoleKind::Order, RoleKind::Service];
+const SINGLE_KEY_ROLES: [RoleKind; 5] =
+    [RoleKind::Find, RoleKind::Groups, RoleKind::Members, RoleKind::Order, RoleKind::Service];
 /// The minimum number of reads sent to each member after the faults have ended.
 const CALM_READS: usize = 3;
 

@@ -4,9 +4,11 @@
 //! its own nodes. After the faults, the [`finale`] processes the remaining events. [`crate::oracle::group`] checks all
 //! replies.
 
+mod changes;
 mod client;
 mod finale;
 mod group;
+mod idle;
 mod operator;
 mod worker;
 
@@ -32,6 +34,13 @@ pub(super) const BUGS: &[Mutant] = &[
     servers(1, "position_before_park", "a group saves its positions but not its parked streams", 40),
     servers(1, "retry_skips_event", "the retry of a parked stream skips an event", 20),
     servers(1, "parked_stream_delivered", "a group delivers the later events of a parked stream", 20),
+    servers(1, "repeated_fail_counts", "a repeated FAIL counts as another failure", 100),
+    servers(1, "claim_survives_close", "a leader keeps its right to deliver after it has closed an idle group", 60),
+    servers(1, "closed_reader_takes_batch", "a blocked READ takes a batch after its client has hung up", 60),
+    servers(1, "waits_for_shortened_lease", "after a crash, a group waits only for its shortened lease", 200),
+    servers(1, "seek_passes_parked", "SEEK FROM CURRENT drops the waiting events of parked streams", 100),
+    servers(1, "wait_checks_one_lane", "WAIT looks only at the first lane", 100),
+    servers(1, "delay_tests_first_event", "DELAY holds back only the first event of a batch", 100),
 ];
 
 /// The number of workers. They are clients `0..WORKERS`, and client `WORKERS` is the operator.
@@ -62,6 +71,12 @@ pub enum Action {
     RetryAll,
     /// Deletes the group, and creates another one with its name.
     Recreate,
+    /// The extra worker shortens the lease through the machine with this number.
+    Shorten(u8),
+    /// The operator moves the group.
+    Seek,
+    /// Leaves another group idle, and crashes a server.
+    Idle,
 }
 
 pub(super) fn draw(draw: &mut Prng, spec: &mut RunSpec) -> Vec<Script<Step>> {
@@ -110,7 +125,10 @@ fn hand_over(draw: &mut Prng, spec: &mut RunSpec) -> Vec<(u64, Action)> {
             (0..WORKERS).flat_map(move |it| [100, 200].map(|ms| (at_ms + ms, Action::Client(it))));
         rivals.chain([(at_ms.saturating_sub(150), Action::Visit(node))])
     };
-    around(stop_ms).chain(around(crash_ms)).collect()
+    let shorten = (crash_ms.saturating_sub(100), Action::Shorten(node));
+    let later_rivals = (0..WORKERS).map(|it| (crash_ms + 700, Action::Client(it)));
+    let shortening = draw.chance(1, 2).then(|| later_rivals.chain([shorten]));
+    around(stop_ms).chain(around(crash_ms)).chain(shortening.into_iter().flatten()).collect()
 }
 
 /// Schedules a node to be isolated and then paused, so that it resumes as a deposed leader. Returns `Visit` actions that
@@ -132,8 +150,13 @@ fn script(draw: &mut Prng, faults_ms: u64, mut timed: Vec<(u64, Action)>) -> Scr
     for client in 0..=WORKERS {
         timed.extend((0..STEPS).map(|_| (draw.below(faults_ms), Action::Client(client))));
     }
+    timed.extend(
+        draw.chance(1, 4).then(|| (draw.between(faults_ms * 3 / 4, faults_ms), Action::Seek)),
+    );
     timed.sort_by_key(|(at_ms, _)| *at_ms);
-    for (action, one_in) in [(Action::Drain, 1), (Action::RetryAll, 2), (Action::Recreate, 4)] {
+    for (action, one_in) in
+        [(Action::Drain, 1), (Action::RetryAll, 2), (Action::Recreate, 4), (Action::Idle, 8)]
+    {
         timed.extend(draw.chance(1, one_in).then_some((faults_ms, action)));
     }
     seeded(draw, timed)
@@ -144,13 +167,17 @@ pub(super) async fn play(seat: &Seat, script: &[Timed<Step>]) -> Checked {
     let during_faults = async |number: u8| {
         let mut client = Client::new(&group, 2 + 3 * usize::from(number));
         let is_own = |it: &&Timed<Step>| match it.step.action {
-            Action::Visit(_) | Action::CreateLatest(_) => number > WORKERS,
+            Action::Visit(_) | Action::CreateLatest(_) | Action::Shorten(_) => number > WORKERS,
+            Action::Seek => number == WORKERS,
             action => action == Action::Client(number),
         };
         for Timed { at_ms, step } in script.iter().filter(is_own) {
             seat.at(*at_ms).await;
             let draw = &mut Prng::new(step.seed);
-            if let Action::Visit(machine) | Action::CreateLatest(machine) = step.action {
+            if let Action::Visit(machine)
+            | Action::CreateLatest(machine)
+            | Action::Shorten(machine) = step.action
+            {
                 let is_member =
                     seat.fleet().machine(machine.into()).standing.get() == Standing::Member;
                 client.link = if is_member { seat.connect(machine.into()).await } else { None };
@@ -159,6 +186,8 @@ pub(super) async fn play(seat: &Seat, script: &[Timed<Step>]) -> Checked {
                 _ if seat.stage.is_quiet() => break,
                 Action::CreateLatest(_) => client.create_latest(draw).await?,
                 _ if !client.prepare(draw).await? => {}
+                Action::Seek => client.seek(draw).await?,
+                Action::Shorten(_) => drop(client.update("LEASE 400").await?),
                 Action::Client(WORKERS) => client.operate(draw).await?,
                 Action::Client(_) => client.work(draw).await?,
                 _ => drop(client.read("").await?),
@@ -169,11 +198,14 @@ pub(super) async fn play(seat: &Seat, script: &[Timed<Step>]) -> Checked {
     futures_util::future::try_join_all((0..=WORKERS + 1).map(during_faults)).await?;
 
     let mut client = Client::new(&group, 200);
+    client.settle_seek().await;
     for Timed { step, .. } in script {
         let draw = &mut Prng::new(step.seed);
         seat.does(format_args!("{:?}", step.action));
         match step.action {
             Action::Client(_) | Action::Visit(_) | Action::CreateLatest(_) => continue,
+            Action::Shorten(_) | Action::Seek => continue,
+            Action::Idle => idle::check(seat, draw).await?,
             Action::Recreate if !client.delete(draw).await? => break,
             action => client.drain(action == Action::RetryAll, draw).await?,
         }

@@ -65,7 +65,7 @@ pub(super) fn summary(groups: &[GroupInfo]) -> Markup {
         &html! {
             thead { tr { th { "Group" } th.number { "Parked" } th.number { "Lag" } th { "Lag by partition" } th { "Filter" } } }
             tbody { @for group in groups { tr id={ "group-" (group.id) } {
-                td { a href=(Link::to("group").with("group", &group.name)) { (name(&group.name)) } }
+                td { a href=(Link::to("group").with("group", &group.name)) { (name(&group.name)) } @if group.is_paused { " " span.badge.warn { "paused" } } }
                 td.number { @if group.parked() > 0 { span.badge.warn { (count(group.parked())) } } @else { "0" } }
                 td.number { (count(group.lag())) }
                 td { span.strip role="img" aria-label={ "Behind in " (plural(group.partitions.iter().filter(|it| it.lag > 0).count() as u64, "partition")) } {
@@ -103,16 +103,41 @@ pub(super) async fn show(visit: &mut Visit) -> Result<Content> {
     let busy: Vec<_> =
         group.partitions.iter().filter_map(|it| Some((it.consumer.as_ref()?, it))).collect();
     let (busy, busy_pages) = paged(&busy, link, "consumers")?;
+    let waiting: Vec<_> = group
+        .partitions
+        .iter()
+        .filter(|it| it.resumes_in_ms > 0 || it.last_error.is_some())
+        .collect();
+    let (waiting, waiting_pages) = paged(&waiting, link, "waiting")?;
+    let millis = |ms: u64| micros(ms.saturating_mul(1_000));
     Ok(visit.live(html! {
         h1 { (name(id)) }
         dl.facts {
             (fact("Lag", plural(group.lag(), "event")))
             (fact("Parked", plural(group.parked(), "stream")))
-            (fact("Lease", micros(group.lease_ms.saturating_mul(1_000))))
+            (fact("Lease", millis(group.lease_ms)))
             (fact("Tries", group.max_tries.map_or_else(|| "unlimited".to_owned(), |it| it.to_string())))
+            @if let Some(ms) = group.revisit_ms { (fact("Revisit", millis(ms))) }
+            @if group.delay_ms > 0 { (fact("Delay", millis(group.delay_ms))) }
+            @if group.lanes > 1 { (fact("Lanes", group.lanes)) }
             (fact("Filter", html! { code { (filter(&group)) } }))
         }
         (filter_hints(&group))
+        @if group.is_paused {
+            p { span.badge.warn { "paused" } " The group delivers nothing. This command lets it continue." }
+            (command(&visit.console.options, &["EGROUP", "UPDATE", id, "PAUSED", "no"]))
+        }
+        @if !waiting.is_empty() {
+            h2 { "Waiting partitions" }
+            (waiting_pages)
+            (table("Waiting partitions", "", &html! {
+                thead { tr { th.number { "Partition" } th.number { "Resumes in" } th { "Last error" } } }
+                tbody { @for it in waiting { tr {
+                    td.number { (it.partition.get()) } td.number { (millis(it.resumes_in_ms)) }
+                    td.wrap { @if let Some(error) = &it.last_error { (name(error)) } }
+                } } }
+            }))
+        }
         h2 { "Lag by partition" }
         dl.heat { @for it in &group.partitions {
             div class=(heat(it.lag)) title={ "Lag " (count(it.lag)) ", next sequence " (count(it.next)) } {

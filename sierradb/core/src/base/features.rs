@@ -29,6 +29,8 @@ pub enum Feature {
     Trim,
     /// All streams share one partition key. Only a new database gets this feature.
     SingleKey,
+    /// Consumer groups can be updated and moved, and can have lanes, a delay or automatic retries.
+    GroupSettings,
 }
 
 impl Feature {
@@ -42,6 +44,7 @@ impl Feature {
         Self::Redaction,
         Self::Trim,
         Self::SingleKey,
+        Self::GroupSettings,
     ];
 
     /// The first seven features of [`Self::KNOWN`]. The array cannot grow, because its length is part of its public type.
@@ -66,6 +69,7 @@ impl Feature {
             Self::Redaction => "redaction",
             Self::Trim => "trim",
             Self::SingleKey => "single-key",
+            Self::GroupSettings => "group-settings",
         }
     }
 

@@ -1,5 +1,6 @@
 //! The `EGROUP` command, which manages consumer groups. The `table` module defines the specs of its subcommands.
 
+mod change;
 mod table;
 #[cfg(test)]
 mod tests;
@@ -8,6 +9,8 @@ use std::num::{NonZeroU32, NonZeroU64};
 
 use bytes::Bytes;
 
+pub use self::change::{GroupSeek, GroupUpdate};
+use self::change::{encode_start, lane_count, take_word};
 pub(super) use self::table::SPEC;
 use crate::args::{Args, Upper, parse_number, set_once};
 use crate::command::arguments::bounded;
@@ -21,7 +24,7 @@ use crate::command::words::Words;
 use crate::field::FieldList;
 use crate::filter::Filter;
 use crate::group::{ConsumerName, Delivery, GroupName};
-use crate::limits::{GROUP_BATCH_MAX, LEASE_DEFAULT_MS, LEASE_MAX_MS, LEASE_MIN_MS, POSITION_MAX};
+use crate::limits::{FAIL_DELAY_MAX_MS, GROUP_BATCH_MAX, LEASE_DEFAULT_MS, POSITION_MAX};
 use crate::parse_error::ParseError;
 use crate::partition::{PartitionId, PartitionSelector};
 use crate::stream_id::StreamId;
@@ -93,6 +96,25 @@ pub enum EGroup {
         /// The timeout in milliseconds. With 0, the server replies immediately.
         timeout_ms: u64,
     },
+    /// Ends a delivery at an event that failed, which the group delivers again after a delay.
+    Fail {
+        /// The name of the consumer group.
+        group: GroupName,
+        /// The delivery that contains the failed event.
+        delivery: Delivery,
+        /// The sequence of the event that failed, whose predecessors are done. `None` blames all unacknowledged events.
+        sequence: Option<u64>,
+        /// How long the partition waits, in milliseconds.
+        delay_ms: u64,
+        /// Why the event failed, shown to operators.
+        reason: Option<Bytes>,
+    },
+    /// Ends the waits of a group after a crash or a `FAIL`.
+    Resume(GroupName),
+    /// Changes the settings of a group.
+    Update(GroupUpdate),
+    /// Moves a group, and optionally changes its lanes or its filter.
+    Seek(GroupSeek),
 }
 
 /// `EGROUP CREATE`: creates a consumer group.
@@ -110,6 +132,12 @@ pub struct GroupCreate {
     pub tries: Option<NonZeroU32>,
     /// Selects the events to deliver.
     pub filter: Filter,
+    /// How long after its append an event is delivered at the earliest, in milliseconds.
+    pub delay_ms: u64,
+    /// The pause between automatic retries of parked streams, in milliseconds. With `None`, only `RETRY` retries them.
+    pub revisit_ms: Option<u64>,
+    /// The number of workers that can share a partition, from 1 to 32.
+    pub lanes: u8,
 }
 
 /// `EGROUP READ`: leases a group's next batch of events to a consumer.
@@ -152,6 +180,10 @@ impl EGroup {
             Self::Help | Self::List => None,
             Self::Create(GroupCreate { group, .. })
             | Self::Read(GroupRead { group, .. })
+            | Self::Update(GroupUpdate { group, .. })
+            | Self::Seek(GroupSeek { group, .. })
+            | Self::Resume(group)
+            | Self::Fail { group, .. }
             | Self::Delete(group)
             | Self::Info(group)
             | Self::Parked(group)
@@ -177,6 +209,10 @@ impl EGroup {
             Self::Parked(_) => "PARKED",
             Self::Retry { .. } => "RETRY",
             Self::Wait { .. } => "WAIT",
+            Self::Fail { .. } => "FAIL",
+            Self::Resume(_) => "RESUME",
+            Self::Update(_) => "UPDATE",
+            Self::Seek(_) => "SEEK",
         }
     }
 
@@ -188,7 +224,16 @@ impl EGroup {
         };
         match self {
             Self::Help | Self::List | Self::Delete(_) | Self::Info(_) | Self::Parked(_) => {}
-            Self::Retry { stream: None, .. } => {}
+            Self::Resume(_) | Self::Retry { stream: None, .. } => {}
+            Self::Update(update) => update.encode(words),
+            Self::Seek(seek) => seek.encode(words),
+            Self::Fail { delivery, sequence, delay_ms, reason, .. } => {
+                words.text(delivery.partition.get());
+                words.text(delivery.number);
+                words.text(sequence.map_or_else(|| "*".to_owned(), |it| it.to_string()));
+                words.text(delay_ms);
+                words.all(reason.as_slice());
+            }
             Self::Create(create) => create.encode(words),
             Self::Read(read) => read.encode(words),
             Self::Ack { delivery, next, .. } | Self::Release { delivery, next, .. } => {
@@ -225,6 +270,15 @@ impl EGroup {
         Ok(Self::Park { group, delivery, sequence, reason: args.word()?.to_bytes() }.into())
     }
 
+    fn parse_fail(args: &mut Args<'_>) -> Result<AnyCommand, ParseError> {
+        let (group, delivery) = (group(args)?, delivery(args)?);
+        let sequence = if take_word(args, b"*") { None } else { Some(position(args, "sequence")?) };
+        let delay_ms = bounded(args, "delay", 0, FAIL_DELAY_MAX_MS)?;
+        let reason = args.next_word().map(|it| it.to_bytes());
+        args.finish()?;
+        Ok(Self::Fail { group, delivery, sequence, delay_ms, reason }.into())
+    }
+
     fn parse_wait(args: &mut Args<'_>) -> Result<AnyCommand, ParseError> {
         let (group, partition, sequence) =
             (group(args)?, partition(args)?, position(args, "sequence")?);
@@ -257,7 +311,16 @@ impl EGroup {
 impl GroupCreate {
     /// Creates the request for an unfiltered group that starts at `from` and has the default lease.
     pub fn new(group: GroupName, from: FollowFrom<PartitionSelector>) -> Self {
-        Self { group, from, lease_ms: LEASE_DEFAULT_MS, tries: None, filter: Filter::default() }
+        Self {
+            group,
+            from,
+            lease_ms: LEASE_DEFAULT_MS,
+            tries: None,
+            filter: Filter::default(),
+            delay_ms: 0,
+            revisit_ms: None,
+            lanes: 1,
+        }
     }
 
     /// Encodes the filter as request arguments.
@@ -268,22 +331,27 @@ impl GroupCreate {
     }
 
     fn parse(args: &mut Args<'_>) -> Result<AnyCommand, ParseError> {
-        const OPTIONS: &[&str] =
-            &["FROM", "LEASE", "TRIES", "NAME", "PREFIX", "TAG", "OR", "SINCE", "NOPAYLOAD"];
-        let group = group(args)?;
-        let (mut from, mut lease_ms, mut tries) = (None, None, None);
+        const OPTIONS: &[&str] = &[
+            "FROM",
+            "LEASE",
+            "TRIES",
+            "DELAY",
+            "REVISIT",
+            "LANES",
+            "NAME",
+            "PREFIX",
+            "TAG",
+            "OR",
+            "SINCE",
+            "NOPAYLOAD",
+        ];
+        let (mut settings, mut from, mut lanes) = (GroupUpdate::new(group(args)?), None, None);
         let mut filter = FilterOptions::default();
         while let Some(word) = args.next_word() {
             match Upper::of(&word).as_bytes() {
                 b"FROM" => set_once(&mut from, "FROM", FollowFrom::parse(args, map_partition)?)?,
-                b"LEASE" => {
-                    let value = bounded(args, "LEASE", LEASE_MIN_MS, LEASE_MAX_MS)?;
-                    set_once(&mut lease_ms, "LEASE", value)?;
-                }
-                b"TRIES" => {
-                    set_once(&mut tries, "TRIES", bounded(args, "TRIES", 1, u32::MAX.into())?)?;
-                }
-                option if filter.take(option, args)? => {}
+                b"LANES" => set_once(&mut lanes, "LANES", lane_count(args)?)?,
+                option if settings.take(option, args)? || filter.take(option, args)? => {}
                 _ => {
                     return Err(unknown_option(
                         "EGROUP CREATE",
@@ -295,22 +363,26 @@ impl GroupCreate {
             }
         }
         let create = Self {
-            group,
+            group: settings.group,
             from: from.ok_or(ParseError::MissingGroupStart)?,
-            lease_ms: lease_ms.unwrap_or(LEASE_DEFAULT_MS),
-            tries: tries.and_then(|it| u32::try_from(it).ok()).and_then(NonZeroU32::new),
+            lease_ms: settings.lease_ms.unwrap_or(LEASE_DEFAULT_MS),
+            tries: settings.tries.flatten(),
+            delay_ms: settings.delay_ms.unwrap_or(0),
+            revisit_ms: settings.revisit_ms.flatten(),
+            lanes: lanes.unwrap_or(1),
             filter: filter.finish()?,
         };
         Ok(EGroup::Create(create).into())
     }
 
     fn encode(&self, words: &mut Words) {
-        match self.from {
-            FollowFrom::Latest => words.option("FROM", Some("LATEST")),
-            FollowFrom::At(_) | FollowFrom::Map { .. } => self.from.encode(words),
-        }
+        encode_start(&self.from, words);
         words.option("LEASE", Some(self.lease_ms));
         words.option("TRIES", self.tries);
+        // Defaults are left out, because 0.6.0 reads the stored request and does not know these options.
+        words.option("DELAY", Some(self.delay_ms).filter(|it| *it > 0));
+        words.option("REVISIT", self.revisit_ms);
+        words.option("LANES", Some(self.lanes).filter(|it| *it != 1));
         encode_filter(&self.filter, words);
     }
 }

@@ -117,6 +117,23 @@ impl Entry {
         })
     }
 
+    /// Returns true if the ACL rule `+parent` grants this subcommand. A stored rule must not gain a subcommand that was added
+    /// after 0.6.0.
+    pub fn is_granted_by_parent(self) -> bool {
+        STABLE_CATEGORY_RELEASES.contains(&self.spec.since)
+            || self.parent.is_some_and(|it| it.since == self.spec.since)
+    }
+
+    /// Returns a later command that gives a user of this one no new power. Every ACL rule that covers this command covers
+    /// that one too.
+    pub fn companion(self) -> Option<Self> {
+        match (self.parent.map(|it| it.name), self.spec.name) {
+            (None, "EWRITE") => Self::find(b"ewritten"),
+            (Some("EGROUP"), "PARK") => Self::find(b"egroup|fail"),
+            _ => None,
+        }
+    }
+
     /// Returns true if the ACL rule `+@category` grants this command.
     ///
     /// Subscriptions and backups deliver stored events, so they are in `@read`, and `-@read` revokes them. But `+@read`

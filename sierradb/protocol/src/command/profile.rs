@@ -163,8 +163,18 @@ impl<'a> Profile<'a> {
             EGroup::Help | EGroup::List | EGroup::Info(_) | EGroup::Parked(_) => {
                 Self::read(Needs::Nothing, None)
             }
-            EGroup::Ack { .. } | EGroup::Release { .. } | EGroup::Park { .. } => EXCLUSIVE,
-            EGroup::Delete(_) | EGroup::Retry { .. } => Self { is_audited: true, ..EXCLUSIVE },
+            EGroup::Ack { .. }
+            | EGroup::Release { .. }
+            | EGroup::Park { .. }
+            | EGroup::Fail { .. } => EXCLUSIVE,
+            EGroup::Seek(it) => Self {
+                needs: it.filter.as_ref().map_or(Needs::Nothing, Needs::Filter),
+                is_audited: true,
+                ..EXCLUSIVE
+            },
+            EGroup::Delete(_) | EGroup::Retry { .. } | EGroup::Resume(_) | EGroup::Update(_) => {
+                Self { is_audited: true, ..EXCLUSIVE }
+            }
         }
     }
 

@@ -36,7 +36,18 @@ const HINTS: &[(&[&str], &[&str], &str)] = &[
         "filters need EREAD KEY, EREAD PARTITIONS, EALL or EPSUB",
     ),
     (&["EGROUP READ"], FILTER, "a group gets its filter from EGROUP CREATE"),
-    (&["EGROUP READ"], &["FROM", "LEASE", "TRIES"], "a group gets this option from EGROUP CREATE"),
+    (
+        &["EGROUP READ"],
+        &["FROM", "LEASE", "TRIES", "DELAY", "REVISIT", "LANES"],
+        "a group gets this option from EGROUP CREATE",
+    ),
+    (&["EGROUP UPDATE"], FILTER, "change the filter with EGROUP SEEK"),
+    (&["EGROUP UPDATE"], &["FROM", "LANES"], "change this option with EGROUP SEEK"),
+    (
+        &["EGROUP SEEK"],
+        &["LEASE", "TRIES", "DELAY", "REVISIT", "PAUSED"],
+        "change this option with EGROUP UPDATE",
+    ),
     (&["EGROUP CREATE"], &["COUNT", "BLOCK", "FIELDS"], "workers give this option to EGROUP READ"),
     (
         &["ESCAN", "EPSCAN", "EREAD"],

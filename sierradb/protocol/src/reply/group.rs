@@ -23,6 +23,8 @@ pub struct GroupBatch<E = TaggedEvent> {
     pub tries: u32,
     /// The events of the batch. Never empty.
     pub events: Vec<E>,
+    /// The lane of the events. It is 0 in a group without `LANES`.
+    pub lane: u8,
 }
 
 /// Writes the start of the reply to `EGROUP READ`. `events` is the number of events that the caller must write next.
@@ -33,13 +35,37 @@ pub fn write_group_batch_head<S: Sink + ?Sized>(
     tries: u32,
     events: usize,
 ) {
-    sink.map(5);
-    write_number(sink, "partition", delivery.partition.get());
-    write_number(sink, "delivery", delivery.number);
-    write_number(sink, "next", next);
-    write_number(sink, "tries", tries);
-    sink.word("events");
-    sink.array(events);
+    GroupBatchView { delivery, next, tries, events, lane: None }.write(sink, |_| {});
+}
+
+/// The fields of a reply to `EGROUP READ`, as the server writes them.
+#[derive(Debug, Clone, Copy)]
+#[doc(hidden)]
+pub struct GroupBatchView {
+    pub delivery: Delivery,
+    pub next: u64,
+    pub tries: u32,
+    /// The number of events.
+    pub events: usize,
+    /// The lane, if the group has several.
+    pub lane: Option<u8>,
+}
+
+impl GroupBatchView {
+    /// Writes the reply, with the events that `write_events` writes.
+    pub fn write<S: Sink + ?Sized>(self, sink: &mut S, write_events: impl FnOnce(&mut S)) {
+        sink.map(5 + usize::from(self.lane.is_some()));
+        write_number(sink, "partition", self.delivery.partition.get());
+        write_number(sink, "delivery", self.delivery.number);
+        write_number(sink, "next", self.next);
+        write_number(sink, "tries", self.tries);
+        sink.word("events");
+        sink.array(self.events);
+        write_events(sink);
+        if let Some(lane) = self.lane {
+            write_number(sink, "lane", lane);
+        }
+    }
 }
 
 impl GroupBatch {
@@ -78,6 +104,7 @@ impl<E> GroupBatch<E> {
             delivery: Delivery { partition: read_partition(&fields)?, number },
             next: fields.get("next")?.number()?,
             tries: fields.get("tries")?.number()?,
+            lane: added(&fields, "lane").map_or(Ok(0), Value::number)?,
             events: fields
                 .get("events")?
                 .items()?
@@ -94,7 +121,7 @@ impl<E> GroupBatch<E> {
 pub struct GroupInfo {
     /// The name of the group.
     pub name: String,
-    /// The id of the group. A group that is deleted and recreated gets a new one.
+    /// The id of the group. `EGROUP SEEK` gives it a new one, and so does deleting and recreating it.
     pub id: Uuid,
     /// The lease duration (`LEASE`), in milliseconds.
     pub lease_ms: u64,
@@ -105,6 +132,14 @@ pub struct GroupInfo {
     pub filter: Vec<Bytes>,
     /// The group's progress in every partition, sorted by partition id.
     pub partitions: Vec<GroupPartition>,
+    /// The group's `DELAY`, in milliseconds.
+    pub delay_ms: u64,
+    /// The group's `REVISIT`, in milliseconds.
+    pub revisit_ms: Option<u64>,
+    /// The group's `LANES`.
+    pub lanes: u8,
+    /// Whether the group is paused.
+    pub is_paused: bool,
 }
 
 /// The progress of a consumer group in one partition.
@@ -124,6 +159,10 @@ pub struct GroupPartition {
     pub tries: u32,
     /// The number of parked streams.
     pub parked: u64,
+    /// The milliseconds until the partition delivers again after a crash, a failure or a `DELAY`, or 0.
+    pub resumes_in_ms: u64,
+    /// The reason of the last failure, until a batch is completely acknowledged.
+    pub last_error: Option<String>,
 }
 
 impl GroupInfo {
@@ -139,7 +178,7 @@ impl GroupInfo {
 
     /// Writes the reply.
     pub fn write_to<S: Sink + ?Sized>(&self, sink: &mut S) {
-        sink.map(8);
+        sink.map(12);
         sink.word("name");
         sink.bulk(self.name.as_bytes());
         sink.word("id");
@@ -158,6 +197,15 @@ impl GroupInfo {
         sink.word("partitions");
         sink.array(self.partitions.len());
         self.partitions.iter().for_each(|partition| partition.write_to(sink));
+        write_number(sink, "delay", self.delay_ms);
+        sink.word("revisit");
+        match self.revisit_ms {
+            Some(ms) => sink.integer(ms),
+            None => sink.null(),
+        }
+        write_number(sink, "lanes", self.lanes);
+        sink.word("paused");
+        sink.boolean(self.is_paused);
     }
 
     /// Decodes the reply.
@@ -180,6 +228,10 @@ impl GroupInfo {
                 .map(Value::bytes)
                 .collect::<Result<_, _>>()?,
             partitions: partitions.collect::<Result<_, _>>()?,
+            delay_ms: added(&fields, "delay").map_or(Ok(0), Value::number)?,
+            revisit_ms: added(&fields, "revisit").map(Value::number).transpose()?,
+            lanes: added(&fields, "lanes").map_or(Ok(1), Value::number)?,
+            is_paused: added(&fields, "paused").map_or(Ok(false), Value::boolean)?,
         })
     }
 }
@@ -187,21 +239,28 @@ impl GroupInfo {
 impl GroupPartition {
     /// Creates the entry for a partition that has no worker, failed deliveries or parked streams.
     pub fn new(partition: PartitionId, next: u64, lag: u64) -> Self {
-        Self { partition, next, lag, consumer: None, tries: 0, parked: 0 }
+        Self {
+            partition,
+            next,
+            lag,
+            consumer: None,
+            tries: 0,
+            parked: 0,
+            resumes_in_ms: 0,
+            last_error: None,
+        }
     }
 
     fn write_to<S: Sink + ?Sized>(&self, sink: &mut S) {
-        sink.map(6);
+        sink.map(8);
         write_number(sink, "partition", self.partition.get());
         write_number(sink, "next", self.next);
         write_number(sink, "lag", self.lag);
-        sink.word("consumer");
-        match &self.consumer {
-            Some(consumer) => sink.bulk(consumer.as_bytes()),
-            None => sink.null(),
-        }
+        write_text(sink, "consumer", self.consumer.as_deref());
         write_number(sink, "tries", self.tries);
         write_number(sink, "parked", self.parked);
+        write_number(sink, "resumes_in", self.resumes_in_ms);
+        write_text(sink, "last_error", self.last_error.as_deref());
     }
 
     fn read(value: &Value) -> Result<Self, ReplyError> {
@@ -214,6 +273,11 @@ impl GroupPartition {
             consumer: consumer.map(str::to_owned),
             tries: fields.get("tries")?.number()?,
             parked: fields.get("parked")?.number()?,
+            resumes_in_ms: added(&fields, "resumes_in").map_or(Ok(0), Value::number)?,
+            last_error: added(&fields, "last_error")
+                .map(Value::text)
+                .transpose()?
+                .map(str::to_owned),
         })
     }
 }
@@ -299,6 +363,19 @@ pub(super) fn write_number<S: Sink + ?Sized>(
 ) {
     sink.word(name);
     sink.integer(number.into());
+}
+
+fn write_text<S: Sink + ?Sized>(sink: &mut S, name: &'static str, text: Option<&str>) {
+    sink.word(name);
+    match text {
+        Some(text) => sink.bulk(text.as_bytes()),
+        None => sink.null(),
+    }
+}
+
+/// Returns a field that can be null or missing, as it is in the replies of older servers.
+fn added<'a>(fields: &Fields<'a>, name: &str) -> Option<&'a Value> {
+    fields.find(name).filter(|it| **it != Value::Null)
 }
 
 fn read_partition(fields: &Fields<'_>) -> Result<PartitionId, ReplyError> {

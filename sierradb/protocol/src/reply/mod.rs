@@ -37,7 +37,9 @@ pub use erasure::{Erasure, ErasurePage, ListedEvent, TagPage};
 pub use event::{Event, EventFields};
 pub use fields::{Fields, ReplyError};
 pub use gaps::{TrimmedFrame, read_first_version, read_frame_erased, read_trimmed};
-pub use group::{GroupBatch, GroupInfo, GroupPartition, ParkedStream, write_group_batch_head};
+pub use group::{
+    GroupBatch, GroupBatchView, GroupInfo, GroupPartition, ParkedStream, write_group_batch_head,
+};
 pub use hello::HelloReply;
 pub use info::{InfoSelection, InfoText};
 pub use page::PageHead;

@@ -30,6 +30,8 @@ pub(crate) struct Client {
     pub(crate) since: Mono,
     /// Cancelled to end the connection.
     pub(crate) kill: Shutdown,
+    /// Cancelled once the client has closed its sending side of the connection. It may still read replies.
+    pub(crate) closed: Shutdown,
     named: Mutex<Named>,
     gauges: Gauges,
     /// The connection's push queue, used to report how many bytes its subscriptions have pending.
@@ -80,8 +82,6 @@ struct Gauges {
     received_bytes: AtomicU64,
     /// Whether the connection is receiving a large request, and so occupies one of the server's limited upload slots.
     is_uploading: AtomicBool,
-    /// The client has closed its side of the connection.
-    has_closed: AtomicBool,
 }
 
 /// Selects connections for `CLIENT KILL` and `CLIENT LIST`. All given conditions must match.
@@ -109,6 +109,7 @@ impl Clients {
             laddr,
             since: now,
             kill: Shutdown::new(),
+            closed: Shutdown::new(),
             named: Mutex::default(),
             gauges: Gauges::default(),
             pushes,
@@ -187,16 +188,6 @@ impl Client {
     /// Returns whether the connection is between `MULTI` and `EXEC`.
     pub(crate) fn is_in_transaction(&self) -> bool {
         self.gauges.queued.load(Ordering::Relaxed) > 0
-    }
-
-    /// Records that the client has closed its side of the connection.
-    pub(crate) fn set_closed(&self) {
-        self.gauges.has_closed.store(true, Ordering::Relaxed);
-    }
-
-    /// Returns whether the client has closed its sending side of the connection. The client may still read replies.
-    pub(crate) fn has_closed(&self) -> bool {
-        self.gauges.has_closed.load(Ordering::Relaxed)
     }
 
     /// Records the total bytes written to the socket.

@@ -405,9 +405,13 @@ pub(crate) const CLOCK_JUMP_MIN: Duration = Duration::from_secs(1);
 /// Maximum consumer groups per database. At the limit, `EGROUP CREATE` is refused.
 pub(crate) const GROUPS_MAX: usize = 10_000;
 
-/// Upper limit for the number of consumer groups multiplied by the number of partitions. A database with many
+/// Upper limit for the lanes of all consumer groups multiplied by the number of partitions. A database with many
 /// partitions therefore allows fewer than `GROUPS_MAX` groups.
 pub(crate) const GROUP_CURSORS_MAX: usize = 1 << 20;
+
+/// Upper limit for a group's `LANES` multiplied by the partitions of one bucket, because one note holds all of their
+/// positions. A larger `LANES` is refused, but one lane is always allowed.
+pub(crate) const GROUP_BUCKET_LANES_MAX: usize = 1_024;
 
 /// The estimated memory overhead of each name, prefix or tag in an event filter, in addition to its text.
 pub(crate) const FILTER_VALUE_OVERHEAD_BYTES: usize = 160;
@@ -433,7 +437,7 @@ pub(crate) const FIRST_FEATURES_WAIT: Duration = Duration::from_secs(10);
 /// The pause between attempts to enable a new cluster's initial feature flags.
 pub(crate) const FIRST_FEATURES_PAUSE: Duration = Duration::from_millis(20);
 
-/// Maximum parked streams per consumer group and partition. At the limit, `EGROUP PARK` is refused.
+/// Maximum parked streams per lane of a partition. At the limit, `EGROUP PARK` is refused.
 pub(crate) const PARKED_MAX: usize = 1_000;
 
 /// Maximum streams listed in the reply to `EGROUP PARKED`. Further streams are omitted.
@@ -461,6 +465,6 @@ pub(crate) const GROUP_TRANSFER_PAUSE: Duration = Duration::from_secs(2);
 /// The pause before a request is sent again to a bucket without a leader.
 pub(crate) const GROUP_LEADER_WAIT: Duration = Duration::from_millis(20);
 
-/// Maximum attempts to create or delete a consumer group when changes on other nodes conflict. The request then fails
+/// Maximum attempts to change or look up a consumer group when changes on other nodes conflict. The request then fails
 /// with `TRYAGAIN`.
 pub(crate) const GROUP_CHANGE_ATTEMPTS: usize = 8;

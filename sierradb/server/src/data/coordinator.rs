@@ -31,7 +31,7 @@ pub(crate) const GRACE: u8 = 2;
 
 /// An optional trailing field of an inter-node message. Older releases ignore it, and in their messages it decodes as
 /// `None`.
-#[derive(Serialize)]
+#[derive(Debug, Serialize)]
 pub(crate) struct Added<T>(pub(crate) Option<T>);
 
 impl<'de, T: Deserialize<'de>> Deserialize<'de> for Added<T> {

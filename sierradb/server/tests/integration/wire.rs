@@ -16,6 +16,7 @@ mod filter_limits;
 mod filters;
 mod follow;
 pub(crate) mod gaps;
+mod group_settings;
 mod group_tool;
 mod groups;
 pub(crate) mod harness;

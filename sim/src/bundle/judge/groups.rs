@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use sierradb_protocol::command::{EGroup, GroupCreate, GroupRead};
+use sierradb_protocol::command::{EGroup, FollowFrom, GroupCreate, GroupRead, GroupSeek};
 use sierradb_protocol::reply::{EventRow, GroupBatch, GroupInfo, ParkedStream};
-use sierradb_protocol::{Delivery, GroupName, PartitionId, Value};
+use sierradb_protocol::{Delivery, GroupName, PartitionId, PartitionSelector, Value};
 
 use super::Judge;
 use crate::oracle::group::{Batch, GroupModel};
@@ -68,7 +68,8 @@ impl Judge {
         read: &GroupRead,
         reply: &Value,
     ) -> Result<Option<Batch>, Violation> {
-        let batch = |it: Delivery, next, events| Batch {
+        let batch = |it: Delivery, lane, next, events| Batch {
+            lane,
             partition: it.partition.get(),
             number: it.number,
             next,
@@ -76,9 +77,9 @@ impl Judge {
         };
         let Some(fields) = read.fields else {
             let maps = GroupBatch::read(reply).map_err(unreadable(reply))?;
-            return Ok(
-                maps.map(|it| batch(it.delivery, it.next, it.events.iter().map(seen).collect()))
-            );
+            return Ok(maps.map(|it| {
+                batch(it.delivery, it.lane, it.next, it.events.iter().map(seen).collect())
+            }));
         };
         Ok(GroupBatch::read_rows(reply, fields).map_err(unreadable(reply))?.map(|rows| {
             let stored = |row: &EventRow| match row.event_id {
@@ -90,6 +91,7 @@ impl Judge {
             };
             batch(
                 rows.delivery,
+                rows.lane,
                 rows.next,
                 rows.events.iter().filter_map(stored).cloned().collect(),
             )
@@ -97,20 +99,36 @@ impl Judge {
     }
 
     fn new_group(&self, create: &GroupCreate) -> Group {
-        let mut model = GroupModel::default();
-        (model.lease_ms, model.has_tries) = (create.lease_ms, create.tries.is_some());
-        model.wanted.filter = create.filter.clone();
-        for partition in 0..self.partitions {
-            let mut listed = create.from.entries().iter();
-            let listed =
-                listed.find(|(it, _)| it.resolve(self.partitions) == Ok(PartitionId(partition)));
-            let start = listed
-                .map(|it| it.1)
-                .or(create.from.otherwise())
-                .unwrap_or_else(|| self.end_of(partition));
-            model.starts.insert(partition, (start, start));
-        }
+        let mut model = GroupModel::new(create);
+        model.moved(Some(&self.starts(&create.from)), create.lanes);
         Group { model, ..Group::default() }
+    }
+
+    fn starts(&self, from: &FollowFrom<PartitionSelector>) -> Vec<u64> {
+        let start = |partition| {
+            let listed = from
+                .entries()
+                .iter()
+                .find(|(it, _)| it.resolve(self.partitions) == Ok(PartitionId(partition)));
+            listed.map(|it| it.1).or(from.otherwise()).unwrap_or_else(|| self.end_of(partition))
+        };
+        (0..self.partitions).map(start).collect()
+    }
+
+    fn seek(&self, group: &mut Group, seek: &GroupSeek) {
+        let model = &mut group.model;
+        model.moved(
+            seek.from.as_ref().map(|it| self.starts(it)).as_deref(),
+            seek.lanes.unwrap_or(model.lanes),
+        );
+        if let Some(filter) = &seek.filter {
+            model.wanted.filter = filter.clone();
+        }
+        // The model does not know the positions that the group keeps, and these requests depend on them.
+        group.is_lost = match &seek.from {
+            Some(from) => matches!(from, FollowFrom::Map { default: None, .. }),
+            None => seek.filter.is_some(),
+        };
     }
 
     fn step(&self, group: &mut Group, command: &EGroup, reply: &Value) -> Option<Checked> {
@@ -125,6 +143,18 @@ impl Judge {
             | EGroup::Release { delivery, next, .. }
             | EGroup::Park { delivery, sequence: next, .. } => {
                 Some(self.finished(group, command, *delivery, *next))
+            }
+            EGroup::Fail { delivery, sequence, reason, .. } => {
+                group.model.has_fail_reasons |= reason.is_some();
+                Some(self.finished(group, command, *delivery, sequence.unwrap_or(0)))
+            }
+            EGroup::Update(update) => {
+                group.model.updating(update);
+                None
+            }
+            EGroup::Seek(seek) => {
+                self.seek(group, seek);
+                None
             }
             EGroup::Retry { stream, .. } => {
                 let from = stream.as_ref().and_then(|it| it.from_version).unwrap_or(0);

@@ -14,31 +14,30 @@ impl GroupModel {
     /// # Errors
     /// Fails if the earlier deliveries or the size of the batch contradict `tries`.
     pub fn tried(&mut self, batch: &Batch, tries: u32) -> Checked {
-        let (partition, number) = (batch.partition, batch.number);
+        let (lane, number) = batch.key();
         // A retried stream counts its failures separately from its partition.
         let first = batch.events.first().filter(|it| !self.may_be_retried(&stream_of(it)));
         let Some(first) = first else { return Ok(()) };
-        if let Some(lease) = self.leases.get_mut(&(partition, number)) {
+        if let Some(lease) = self.leases.get_mut(&(lane, number)) {
             (lease.tries, lease.ids) = (tries, batch.events.iter().map(|it| it.id).collect());
         }
         let count = batch.events.len();
-        let place = || {
-            format!(
-                "delivery {number:#x} of {count} events in partition {partition} is try {tries}"
-            )
-        };
+        let place =
+            || format!("delivery {number:#x} of {count} events in lane {lane:?} is try {tries}");
         // An event must fail alone before it is parked, which can take a second try.
         let max = self.max_tries.map_or(u32::MAX, |it| it.max(2));
         require((1..=max).contains(&tries), "group", "tries-limit", place)?;
         require(tries == 1 || count == 1, "group", "not-isolated", place)?;
 
         // Failures may be forgotten between epochs.
-        let leases = self.leases.range((partition, number >> 32 << 32)..=(partition, number));
+        let leases = self.leases.range((lane, number >> 32 << 32)..=(lane, number));
         leases.clone().zip(leases.skip(1)).try_for_each(|((key, old), (_, following))| {
             let detail = || format!("{}, after {:#x}: {old:?}", place(), key.1);
             let has_expired = old.left_ms.is_none_or(|ms| following.received_ms < ms);
             let has_failed = has_expired && old.ids.contains(&first.id);
             require(!has_failed || tries > 1, "group", "failure-lost", detail)?;
+            let has_failed_alone = old.backoff_until_ms > 0 && old.ids == [first.id];
+            require(!has_failed_alone || tries > old.tries, "group", "fail-uncounted", detail)?;
             // Each delivery between the two can have failed once.
             let max =
                 self.max_tries_after(key.1, old).map(|it| u64::from(it) + (number - key.1 - 1));
@@ -103,7 +102,8 @@ impl GroupModel {
         }
         if let Some(rest) = row.reason.strip_prefix("failed ") {
             let failures = rest.strip_suffix(" tries").and_then(|it| it.parse::<u32>().ok());
-            let is_due = failures.zip(self.max_tries).is_some_and(|(it, max)| it >= max);
+            let is_due =
+                self.has_revisit || failures.zip(self.max_tries).is_some_and(|(it, max)| it >= max);
             return require(is_due, "group", "parked-early", detail);
         }
         let mut parks = self.parks.values().filter(|it| !self.is_released(it, sent_ms));

@@ -47,8 +47,7 @@ const WRITES: &str = "eappend emappend ewrite";
 
 const GROUP_READS: &str = "egroup|info egroup|list egroup|parked egroup|wait";
 
-const GROUP_WRITES: &str =
-    "egroup|ack egroup|create egroup|delete egroup|park egroup|read egroup|release egroup|retry";
+const GROUP_WRITES: &str = "egroup|ack egroup|create egroup|delete egroup|fail egroup|park egroup|read egroup|release egroup|retry";
 
 const SUBSCRIPTIONS: &str = "eack epsub esub eunsub";
 
@@ -59,7 +58,7 @@ const ADMIN_FAMILIES: &str =
     "config ebackup ecluster eerase eerasure eretain etrim latency memory module slowlog";
 
 const ADMIN: &str = "acl|deluser acl|dryrun acl|getuser acl|list acl|load acl|log acl|save acl|setuser acl|share \
-                     acl|users client|kill client|list client|no-evict";
+                     acl|users client|kill client|list client|no-evict egroup|resume egroup|seek egroup|update";
 
 /// The commands in `@fast`, in addition to every `HELP` subcommand.
 const FAST: &str = "acl|cat acl|whoami auth client|getname client|id client|info client|no-touch client|reply \
@@ -94,7 +93,7 @@ pub fn contains(category: &str, name: &str) -> bool {
             (is_in(READS) && name != "dbsize")
                 || is_in(WRITES)
                 || is_in(SUBSCRIPTIONS)
-                || command == "egroup"
+                || (command == "egroup" && !is_in(ADMIN))
                 || is_in("eerasure|help eretain|help")
         }
         "blocking" => is_in("egroup|read egroup|wait eread"),
@@ -104,9 +103,14 @@ pub fn contains(category: &str, name: &str) -> bool {
 
 /// Whether the rule `+@category` grants `name`.
 pub(super) fn grants(category: &str, name: &str) -> bool {
-    let is_new =
-        (name.starts_with("eerasure") || name == "ewritten") && !is_listed("all admin", category);
+    let is_new = (name.starts_with("eerasure") || name == "ewritten" || is_new_subcommand(name))
+        && !is_listed("all admin", category);
     contains(category, name) && !is_new && !(category == "read" && is_listed(DELIVERIES, name))
+}
+
+/// Whether `name` was added to its command after 0.6.0.
+pub(super) fn is_new_subcommand(name: &str) -> bool {
+    is_listed("egroup|fail egroup|resume egroup|seek egroup|update", name)
 }
 
 fn is_listed(list: &str, name: &str) -> bool {

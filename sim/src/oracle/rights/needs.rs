@@ -92,6 +92,9 @@ fn stream_needs(command: &AnyCommand) -> Vec<Need> {
         AnyCommand::EReadFiltered(it) => return filter_needs(&it.filter),
         AnyCommand::EPSubFiltered(it) => return filter_needs(&it.filter),
         AnyCommand::EGroup(EGroup::Create(it)) => return filter_needs(&it.filter),
+        AnyCommand::EGroup(EGroup::Seek(it)) => {
+            return it.filter.as_ref().map(filter_needs).unwrap_or_default();
+        }
         AnyCommand::EGroup(EGroup::Read(_)) => return vec![Need::Command("eread".to_owned())],
         AnyCommand::EErase(EErase { target: EraseTarget::Stream(id), .. }) => {
             return vec![append(id)];
@@ -166,9 +169,7 @@ impl User {
     /// Returns the first permission in `needs` that this user lacks.
     pub fn lacks<'a>(&self, needs: &'a [Need]) -> Option<&'a Need> {
         needs.iter().find(|need| !match need {
-            Need::Command(name) => {
-                self.may_run(name) || name == "ewritten" && self.may_run("ewrite")
-            }
+            Need::Command(name) => self.may_run(name),
             Need::Stream(access, stream) => self.may(*access, stream),
             Need::Check(stream) => {
                 self.may(Access::Read, stream) || self.may(Access::Append, stream)

@@ -46,14 +46,21 @@ impl User {
 
     /// Returns whether the last rule that covers the command `name` allows it.
     fn is_granted(&self, name: &str) -> bool {
-        let decides = |rule: &&String| {
+        let covers = |rule: &str, name: &str| {
             let (sign, target) = rule.split_at(1);
             match target.strip_prefix('@') {
                 Some(category) if sign == "+" => categories::grants(category, name),
                 Some(category) => categories::contains(category, name),
+                None if sign == "+" && categories::is_new_subcommand(name) => name == target,
                 None => name == target || name.split('|').next() == Some(target),
             }
         };
+        let older = match name {
+            "ewritten" => "ewrite",
+            "egroup|fail" => "egroup|park",
+            _ => name,
+        };
+        let decides = |rule: &&String| covers(rule, name) || covers(rule, older);
         self.command_rules.iter().rev().find(decides).is_some_and(|rule| rule.starts_with('+'))
     }
 

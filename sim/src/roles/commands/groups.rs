@@ -27,7 +27,10 @@ impl Client<'_> {
             }
             (EGroup::Delete(_), Value::Integer(0)) => true,
             _ if !self.seat.spec().has_groups() => false,
-            (EGroup::Create(_), Value::Simple(text)) => text == "OK",
+            (
+                EGroup::Create(_) | EGroup::Update(_) | EGroup::Seek(_) | EGroup::Resume(_),
+                Value::Simple(text),
+            ) => text == "OK",
             (EGroup::Delete(_) | EGroup::Wait { .. }, Value::Integer(0 | 1)) => true,
             (EGroup::Retry { .. }, Value::Integer(0..)) => true,
             (EGroup::Info(name), _) => {

@@ -101,16 +101,22 @@ impl<'a> Client<'a> {
     /// Sends a subcommand of `EGROUP` for the group.
     pub(super) async fn ask(&mut self, subcommand: &str, arguments: &str) -> Outcome {
         let line = format!("EGROUP {subcommand} {} {arguments}", self.group.name.borrow());
-        let is_connected = self.is_connected();
+        let is_moving = || self.group.seek.borrow().is_some() && subcommand != "SEEK";
+        let is_connected = self.is_connected() && (subcommand == "READ" || !is_moving());
         let Some(link) = self.link.as_mut().filter(|_| is_connected) else { return Ok(None) };
         let (machine, sent_ms) = (link.machine, now_ms());
         let reply = link.ask_line(line.trim_end()).await;
-        if matches!(subcommand, "READ" | "ACK" | "RELEASE" | "PARK")
+        if matches!(subcommand, "READ" | "ACK" | "RELEASE" | "PARK" | "FAIL")
             && matches!(reply, Some(Value::Map(_) | Value::Simple(_)))
         {
             require(!self.lacks_majority(machine, sent_ms), "group", "unconfirmed", || {
                 format!("{line} succeeded on a node that could reach no other node")
             })?;
+        }
+        if is_moving() {
+            let is_missing =
+                matches!(&reply, Some(Value::Error { text, .. }) if text.contains("no group"));
+            return require(!is_missing, "group", "lost-by-seek", || line).map(|()| None);
         }
         let Some(Value::Error { code, text }) = &reply else { return Ok(reply) };
         match code {

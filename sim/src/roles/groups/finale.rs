@@ -74,7 +74,11 @@ impl Client<'_> {
         since_ms: u64,
         places: &mut Vec<u64>,
     ) -> Result<bool, Violation> {
-        let Some(positions) = self.info().await? else { return Ok(false) };
+        let Some(info) = self.info().await? else { return Ok(false) };
+        if info.is_paused {
+            return self.update("PAUSED no").await.map(|_| false);
+        }
+        let positions: Vec<_> = info.partitions.iter().map(|it| it.next).collect();
         let Some(parked) = self.parked().await? else { return Ok(false) };
         *places = positions
             .iter()
@@ -96,7 +100,8 @@ impl Client<'_> {
             if retries && parked.iter().any(|it| !it.is_retrying) {
                 self.retry(None, None).await?;
             }
-            return Ok(!retries);
+            // With `REVISIT`, the streams must catch up without a request.
+            return Ok(!retries && info.revisit_ms.is_none());
         }
         let last =
             (0..).zip(ends).find_map(|(partition, end)| Some((partition, end.checked_sub(1)?)));

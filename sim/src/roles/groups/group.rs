@@ -5,7 +5,9 @@ use std::cell::{Cell, RefCell};
 use sierradb_io::Prng;
 use sierradb_protocol::command::{AnyCommand, EGroup};
 
+use super::changes::Seek;
 use super::pick;
+use crate::nemesis::act::Act;
 use crate::oracle::group::GroupModel;
 use crate::roles::{Seat, words};
 
@@ -28,6 +30,10 @@ pub(super) struct Group<'a> {
     /// Whether `EGROUP CREATE` has succeeded since the last restore or recovery.
     pub(super) exists: Cell<bool>,
     pub(super) model: RefCell<GroupModel>,
+    /// The `SEEK` that the model does not reflect yet.
+    pub(super) seek: RefCell<Option<Seek>>,
+    /// Whether an `UPDATE` with an unknown outcome may still take effect.
+    pub(super) has_lost_update: Cell<bool>,
     era: Cell<usize>,
     consumers: Cell<u32>,
 }
@@ -40,6 +46,8 @@ impl<'a> Group<'a> {
             arguments: RefCell::default(),
             exists: Cell::new(false),
             model: RefCell::default(),
+            seek: RefCell::default(),
+            has_lost_update: Cell::new(false),
             era: Cell::new(0),
             consumers: Cell::new(0),
         }
@@ -99,18 +107,23 @@ impl<'a> Group<'a> {
         };
         let (lease_ms, tries) =
             (pick(draw, &[400, 400, 1_000, 2_500]), pick(draw, &["", "", " TRIES 1", " TRIES 2"]));
-        let arguments = format!("FROM {from} LEASE {lease_ms}{tries}{}", pick(draw, &FILTERS));
-        let mut model = GroupModel::default();
-        (model.lease_ms, model.has_tries) = (lease_ms, !tries.is_empty());
-        model.starts = (0..).zip(starts).map(|(partition, it)| (partition, (it, it))).collect();
-        match AnyCommand::from_args(&words(&format!("EGROUP CREATE g {arguments}"))) {
-            Ok(AnyCommand::EGroup(EGroup::Create(create))) => {
-                (model.max_tries, model.filter_args) =
-                    (create.tries.map(u32::from), create.filter_args());
-                model.wanted.filter = create.filter;
-            }
+        // An append time from a clock that has jumped ahead would delay an event beyond the end of the run.
+        let has_jumps = self
+            .seat
+            .spec()
+            .nemesis
+            .iter()
+            .any(|it| matches!(it.act, Act::ClockJump { .. } | Act::ClockFreeze { .. }));
+        let mut arguments = format!("FROM {from} LEASE {lease_ms}{tries}{}", pick(draw, &FILTERS));
+        arguments += pick(draw, &["", "", "", "", " LANES 2", " LANES 3"]);
+        arguments.extend(draw.chance(1, 5).then_some(" REVISIT 1000"));
+        arguments.extend((draw.chance(1, 4) && !has_jumps).then_some(" DELAY 900"));
+        let mut model = match AnyCommand::from_args(&words(&format!("EGROUP CREATE g {arguments}")))
+        {
+            Ok(AnyCommand::EGroup(EGroup::Create(create))) => GroupModel::new(&create),
             other => unreachable!("{arguments} is {other:?}"),
-        }
+        };
+        model.starts = (0..).zip(starts).map(|(partition, it)| (partition, (it, it))).collect();
         self.model.replace(model);
         self.arguments.replace(arguments);
     }

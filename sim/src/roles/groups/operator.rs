@@ -19,7 +19,7 @@ impl Client<'_> {
                 self.seat.append(link, pick(draw, &[0, 0, 1]), pick(draw, &[0, 0, 1])).await?;
             }
         }
-        match draw.below(12) {
+        match draw.below(13) {
             0..4 => match self.parked().await?.as_deref().and_then(|it| draw.pick(it)) {
                 Some(_) if draw.chance(1, 6) => self.retry(None, None).await,
                 Some(it) => {
@@ -29,6 +29,7 @@ impl Client<'_> {
             },
             4..8 => self.wait_for_any(draw).await,
             8 => self.info().await.map(drop),
+            12 => self.change(draw).await,
             _ => {
                 self.transfer(draw).await;
                 Ok(())
@@ -80,8 +81,8 @@ impl Client<'_> {
         Ok(Some(listed))
     }
 
-    /// Sends `EGROUP INFO`, checks the reply, and returns the group's position in each partition.
-    pub(super) async fn info(&mut self) -> Result<Option<Vec<u64>>, Violation> {
+    /// Sends `EGROUP INFO`, and checks the reply.
+    pub(super) async fn info(&mut self) -> Result<Option<GroupInfo>, Violation> {
         let (world, floors, sent_ms) = (&self.seat.stage.world, self.seat.floors(), now_ms());
         let Some(reply) = self.ask("INFO", "").await? else { return Ok(None) };
         let info = GroupInfo::read(&reply).map_err(unreadable(&reply))?;
@@ -93,12 +94,14 @@ impl Client<'_> {
         });
         let is_right = are_ends_right
             && info.partitions.len() == floors.len()
-            && (info.lease_ms, info.max_tries.is_some()) == (model.lease_ms, model.has_tries);
+            && model.lease_settings.contains(&info.lease_ms)
+            && (info.lanes, info.delay_ms, info.revisit_ms.is_some())
+                == (model.lanes, model.delay_ms, model.has_revisit);
         require(is_right, "group", "info", || format!("{info:?}; clients had seen {floors:?}"))?;
         let is_as_created = (info.max_tries, &info.filter) == (model.max_tries, &model.filter_args);
         require(is_as_created, "group", "info-definition", || format!("{info:?}"))?;
         info.partitions.iter().try_for_each(|it| model.check_info_row(&ghost, it, sent_ms))?;
-        Ok(Some(info.partitions.iter().map(|it| it.next).collect()))
+        Ok(Some(info))
     }
 
     /// Sends `EGROUP RETRY` for the stream `parked`, or for all parked streams if it is `None`. `skipped` is the number

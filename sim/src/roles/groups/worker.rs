@@ -1,4 +1,4 @@
-//! A consumer group worker. It reads batches and then acknowledges, releases or parks them, or lets their leases
+//! A consumer group worker. It reads batches and then acknowledges, releases, fails or parks them, or lets their leases
 //! expire.
 
 use sierradb_io::Prng;
@@ -9,6 +9,7 @@ use super::client::{Client, unexpected};
 use super::pick;
 use crate::history::Seen;
 use crate::oracle::group::Batch;
+use crate::oracle::times;
 use crate::roles::focus;
 use crate::violation::{Checked, Violation, require};
 use crate::workload::answer;
@@ -26,7 +27,7 @@ impl Client<'_> {
         }
         let Some(batch) = batch else { return Ok(()) };
         let (event, lease_ms) = (pick(draw, &batch.events), self.group.model.borrow().lease_ms);
-        match pick(draw, &focus(self.seat.spec(), "groups", &Vec::from_iter(0..12))) {
+        match pick(draw, &focus(self.seat.spec(), "groups", &Vec::from_iter(0..15))) {
             0 => return self.finish("RELEASE", &batch, event.sequence, draw).await.map(drop),
             1..3 => return self.park(&batch, &event, draw).await,
             3 => {
@@ -39,6 +40,7 @@ impl Client<'_> {
                 self.finish("ACK", &batch, event.sequence, draw).await?;
                 sleep_ms(draw.below(lease_ms)).await;
             }
+            12.. => return self.fail(&batch, &event, draw).await,
             _ => {}
         }
         self.finish("ACK", &batch, batch.next, draw).await.map(drop)
@@ -74,6 +76,10 @@ impl Client<'_> {
         let mut model = self.group.model.borrow_mut();
         model.delivered(&world.ghost.borrow(), &batch, &self.consumer, sent_ms)?;
         model.tried(&batch, tries)?;
+        for event in batch.events.iter().filter(|_| model.delay_ms > 0) {
+            let appended_ns = world.ghost.borrow().timeline().time_of(event.id).unwrap_or(0);
+            times::is_due(&self.seat.stage, appended_ns + model.delay_ms * 1_000_000)?;
+        }
         Ok(Some(batch))
     }
 
@@ -106,6 +112,23 @@ impl Client<'_> {
         Ok(())
     }
 
+    /// Reports a failure of `event` or of the whole batch, sometimes twice.
+    async fn fail(&mut self, batch: &Batch, event: &Seen, draw: &mut Prng) -> Checked {
+        let (sent_ms, delay_ms) = (now_ms(), pick(draw, &[0, 200, 800]));
+        let (next, failed) = if draw.chance(1, 4) {
+            (0, "*".to_owned())
+        } else {
+            (event.sequence, event.sequence.to_string())
+        };
+        for _ in 0..draw.between(1, 2) {
+            if self.send_finish("FAIL", batch, next, &format!("{failed} {delay_ms}"), draw).await? {
+                self.group.model.borrow_mut().failed(batch, sent_ms + delay_ms)?;
+                self.seat.stage.count("groups: failures");
+            }
+        }
+        Ok(())
+    }
+
     /// Sends `ACK`, `RELEASE` or `PARK`, and repeats it once if the outcome is unknown. Returns whether it has succeeded.
     pub(super) async fn finish(
         &mut self,
@@ -115,7 +138,19 @@ impl Client<'_> {
         draw: &mut Prng,
     ) -> Result<bool, Violation> {
         let reason = if subcommand == "PARK" { " broken" } else { "" };
-        let arguments = format!("{} {} {next}{reason}", batch.partition, batch.number);
+        self.send_finish(subcommand, batch, next, &format!("{next}{reason}"), draw).await
+    }
+
+    /// Sends a request that marks the events before `next` as done. `rest` has its arguments after the delivery.
+    async fn send_finish(
+        &mut self,
+        subcommand: &str,
+        batch: &Batch,
+        next: u64,
+        rest: &str,
+        draw: &mut Prng,
+    ) -> Result<bool, Violation> {
+        let arguments = format!("{} {} {rest}", batch.partition, batch.number);
         for _ in 0..2 {
             self.connect(draw).await;
             let Some(link) = self.link.as_ref().filter(|_| self.is_connected()) else { continue };
@@ -142,7 +177,7 @@ impl Client<'_> {
                     }
                 }
                 Value::Error { code: ErrorCode::InvalidArg, .. }
-                    if subcommand == "PARK"
+                    if matches!(subcommand, "PARK" | "FAIL")
                         && batch
                             .events
                             .iter()
@@ -160,9 +195,11 @@ fn convert<E>(
     batch: Option<GroupBatch<E>>,
     event: impl Fn(&E) -> Result<Seen, Violation>,
 ) -> Result<Option<(Batch, u32)>, Violation> {
-    let Some(GroupBatch { delivery, next, tries, events, .. }) = batch else { return Ok(None) };
+    let Some(GroupBatch { delivery, next, tries, events, lane, .. }) = batch else {
+        return Ok(None);
+    };
     let events = events.iter().map(event).collect::<Result<_, _>>()?;
     let batch =
-        Batch { partition: delivery.partition.get(), number: delivery.number, next, events };
+        Batch { partition: delivery.partition.get(), lane, number: delivery.number, next, events };
     Ok(Some((batch, tries)))
 }

@@ -225,6 +225,9 @@ impl Session<'_> {
             format!("EGROUP WAIT {group} 0 0 0"),
             format!("EGROUP ACK {group} 0 1 0"),
             format!("EGROUP RETRY {group}"),
+            format!("EGROUP FAIL {group} 0 1 * 0"),
+            format!("EGROUP RESUME {group}"),
+            format!("EGROUP SEEK {group} FROM 0"),
         ];
         let lines = lines.each_ref().map(String::as_str);
         let requests = [pick(draw, &lines), pick(draw, &lines), "EGROUP LIST"].map(words);

@@ -1,6 +1,6 @@
 //! The entries of `EGROUP` and its subcommands in the command table.
 
-use super::{EGroup, GroupCreate, GroupRead, group};
+use super::{EGroup, GroupCreate, GroupRead, GroupSeek, GroupUpdate, group};
 use crate::command::arguments::{BLOCK, COUNT, FROM, STREAM_ID};
 use crate::command::escan::FIELDS;
 use crate::command::filter_options::FILTER;
@@ -11,10 +11,18 @@ const PARTITION: Argument = Argument::new("partition", Kind::Integer);
 const DELIVERY: Argument = Argument::new("delivery", Kind::Integer);
 const SEQUENCE: Argument = Argument::new("sequence", Kind::Integer);
 const NEXT: Argument = Argument::new("next", Kind::Integer);
+const REASON: Argument = Argument::new("reason", Kind::String);
+const MILLISECONDS: Argument = Argument::new("milliseconds", Kind::Integer);
+const TRIES: Argument = Argument::new("tries", Kind::Integer);
+const NONE: Argument = Argument::token("NONE", "none");
+const LEASE: Argument = MILLISECONDS.behind("LEASE").optional();
+const DELAY: Argument = MILLISECONDS.behind("DELAY").optional();
+const LANES: Argument = Argument::option("LANES", "lanes", Kind::Integer);
 
 const READS: Spec =
     Spec { flags: &[Flag::ReadOnly], group: "subscription", since: "0.6.0", arity: 3, ..BASE };
 const WRITES: Spec = Spec { flags: &[Flag::Write, Flag::Repeatable], ..READS };
+const ADMIN: Spec = Spec { flags: &[Flag::Admin, Flag::Repeatable], since: "0.7.0", ..READS };
 
 pub(in crate::command) const SPEC: Spec = Spec {
     name: "EGROUP",
@@ -42,8 +50,11 @@ pub(in crate::command) const SPEC: Spec = Spec {
             arguments: &[
                 GROUP,
                 Argument { optional: false, ..FROM },
-                Argument::option("LEASE", "milliseconds", Kind::Integer),
-                Argument::option("TRIES", "tries", Kind::Integer),
+                LEASE,
+                TRIES.behind("TRIES").optional(),
+                DELAY,
+                MILLISECONDS.behind("REVISIT").optional(),
+                LANES,
                 FILTER,
             ],
             parse_any: Some(GroupCreate::parse),
@@ -54,6 +65,22 @@ pub(in crate::command) const SPEC: Spec = Spec {
             summary: "Deletes a group with its positions and parked streams.",
             arguments: &[GROUP],
             parse_any: Some(|args| Ok(EGroup::Delete(group(args)?).into())),
+            ..WRITES
+        },
+        Spec {
+            name: "FAIL",
+            arity: -7,
+            since: "0.7.0",
+            summary: "Ends a delivery at an event that failed, and delivers it again after a delay.",
+            arguments: &[
+                GROUP,
+                PARTITION,
+                DELIVERY,
+                Argument::new("failed", Kind::OneOf(&[SEQUENCE, Argument::token("*", "batch")])),
+                MILLISECONDS,
+                REASON.optional(),
+            ],
+            parse_any: Some(EGroup::parse_fail),
             ..WRITES
         },
         Spec { since: READS.since, parse_any: Some(|_| Ok(EGroup::Help.into())), ..HELP },
@@ -75,13 +102,7 @@ pub(in crate::command) const SPEC: Spec = Spec {
             name: "PARK",
             arity: 7,
             summary: "Ends a delivery at an event that failed, and holds back its stream until RETRY.",
-            arguments: &[
-                GROUP,
-                PARTITION,
-                DELIVERY,
-                SEQUENCE,
-                Argument::new("reason", Kind::String),
-            ],
+            arguments: &[GROUP, PARTITION, DELIVERY, SEQUENCE, REASON],
             parse_any: Some(EGroup::parse_park),
             ..WRITES
         },
@@ -110,6 +131,13 @@ pub(in crate::command) const SPEC: Spec = Spec {
             ..WRITES
         },
         Spec {
+            name: "RESUME",
+            summary: "Ends the waits of a group after a crash or a FAIL.",
+            arguments: &[GROUP],
+            parse_any: Some(|args| Ok(EGroup::Resume(group(args)?).into())),
+            ..ADMIN
+        },
+        Spec {
             name: "RETRY",
             arity: -3,
             summary: "Delivers the waiting events of all parked streams, or of one.",
@@ -129,11 +157,51 @@ pub(in crate::command) const SPEC: Spec = Spec {
             ..WRITES
         },
         Spec {
+            name: "SEEK",
+            arity: -3,
+            summary: "Moves a group, and can change its lanes and its filter.",
+            arguments: &[
+                GROUP,
+                Argument::new(
+                    "start",
+                    Kind::OneOf(&[
+                        Argument::token("CURRENT", "current"),
+                        Argument { token: None, optional: false, ..FROM },
+                    ]),
+                )
+                .behind("FROM"),
+                LANES,
+                Argument::token("ALL", "all").optional(),
+                FILTER,
+            ],
+            parse_any: Some(GroupSeek::parse),
+            ..ADMIN
+        },
+        Spec {
+            name: "UPDATE",
+            arity: -3,
+            summary: "Changes the settings of a group, or pauses it.",
+            arguments: &[
+                GROUP,
+                LEASE,
+                Argument::option("TRIES", "limit", Kind::OneOf(&[TRIES, NONE])),
+                DELAY,
+                Argument::option("REVISIT", "revisit", Kind::OneOf(&[MILLISECONDS, NONE])),
+                Argument::option(
+                    "PAUSED",
+                    "paused",
+                    Kind::OneOf(&[Argument::token("YES", "yes"), Argument::token("NO", "no")]),
+                ),
+            ],
+            parse_any: Some(GroupUpdate::parse),
+            ..ADMIN
+        },
+        Spec {
             name: "WAIT",
             arity: 6,
             also_in: &["blocking"],
             summary: "Waits until a group has finished an event.",
-            arguments: &[GROUP, PARTITION, SEQUENCE, Argument::new("milliseconds", Kind::Integer)],
+            arguments: &[GROUP, PARTITION, SEQUENCE, MILLISECONDS],
             parse_any: Some(EGroup::parse_wait),
             ..READS
         },

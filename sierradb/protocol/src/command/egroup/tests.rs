@@ -22,6 +22,16 @@ fn every_egroup_subcommand_round_trips() {
         "EGROUP WAIT g 1 2 3",
         "EGROUP INFO g",
         "EGROUP DELETE g",
+        "EGROUP CREATE g FROM MAP 1=5 LEASE 100 DELAY 5 REVISIT 1000 LANES 32",
+        "EGROUP FAIL g 1 2 3 4 why",
+        "EGROUP FAIL g 1 2 * 0",
+        "EGROUP RESUME g",
+        "EGROUP UPDATE g LEASE 100 TRIES NONE DELAY 0 REVISIT NONE PAUSED NO",
+        "EGROUP UPDATE g TRIES 2 REVISIT 1000 PAUSED YES",
+        "EGROUP SEEK g FROM CURRENT NAME A",
+        "EGROUP SEEK g FROM MAP 1=5 LANES 1",
+        "EGROUP SEEK g FROM MAP 1=5 ALL",
+        "EGROUP SEEK g FROM LATEST",
     ] {
         assert_eq!(parse(line).unwrap().to_args(), line.split(' ').collect::<Vec<_>>());
     }
@@ -40,6 +50,15 @@ fn egroup_parse_errors_identify_the_invalid_argument() {
         ("EGROUP ACK g 65536 1 1", "invalid partition '65536'"),
         ("EGROUP ACK g 1 x 1", "invalid delivery 'x'"),
         ("EGROUP RETRY g 1", "wrong number of arguments"),
+        ("EGROUP FAIL g 1 2 3 3600001", "invalid delay '3600001'"),
+        ("EGROUP FAIL g 1 2 3 4 two words", "wrong number of arguments"),
+        ("EGROUP CREATE g FROM 0 LANES 33", "invalid LANES '33'"),
+        ("EGROUP CREATE g FROM 0 REVISIT 999", "invalid REVISIT '999'"),
+        ("EGROUP UPDATE g", "needs a setting"),
+        ("EGROUP UPDATE g PAUSED 1", "invalid PAUSED '1'"),
+        ("EGROUP UPDATE g LANES 2", "EGROUP SEEK"),
+        ("EGROUP SEEK g LANES 2", "needs FROM"),
+        ("EGROUP SEEK g FROM 0 ALL NAME A", "ALL cannot"),
     ] {
         let text = parse(line).unwrap_err();
         assert!(text.contains(error), "{line}: {text}");

@@ -128,7 +128,7 @@ impl ConnectionTask {
                 Poll::Ready(Ok(Turn::Received | Turn::Drained)) => {}
                 Poll::Ready(Ok(Turn::Ended)) => {
                     self.is_at_end = true;
-                    self.client.set_closed();
+                    self.client.closed.cancel();
                 }
                 Poll::Ready(Err(_)) => return Poll::Ready(Ended::Gone),
                 // The output is below its limit again, so loop to resume the replies and requests that were held back.

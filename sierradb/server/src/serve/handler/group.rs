@@ -11,12 +11,13 @@ use sierradb_protocol::{Refusal, Sink};
 use super::{Caller, Target, mistakes};
 use crate::base::clients::Client;
 use crate::base::errors;
+use crate::base::limits::GROUP_CHANGE_ATTEMPTS;
 use crate::read::meter::Meter;
 use crate::read::page::encoded;
 use crate::serve::handler::long::{LongRead, admit, measured};
 use crate::serve::session::{Reply, Work};
 use crate::serve::shared::Shared;
-use crate::services::groups::{Definition, Route, announce};
+use crate::services::groups::{Definition, Route};
 use crate::services::users::{User, rights};
 
 pub(super) fn run(caller: &Caller<'_>, command: EGroup, target: &Target) -> Work {
@@ -66,37 +67,54 @@ impl Request {
                 }))
             }
             EGroup::Create(create) => {
-                Box::pin(definitions.create(service, create.clone())).await?;
-                mistakes::check_group(create);
+                Box::pin(service.create(create)).await?;
+                mistakes::check_group(&create.group, &create.filter);
                 Ok(Reply::OK)
             }
             EGroup::Delete(name) => {
-                let existed =
-                    Box::pin(definitions.delete(service, name, |it| self.permit(it))).await?;
-                if existed {
-                    Box::pin(announce(service)).await;
-                }
+                let existed = Box::pin(service.delete(name, |it| self.permit(it))).await?;
                 Ok(self.encoded(|sink| sink.integer(existed.into())))
             }
             command => {
                 let name = command.group().ok_or_else(unknown)?;
-                let group = Box::pin(definitions.find(service, name)).await?;
-                self.permit(&group)?;
-                self.routed(Route { service, group: &group, dialect: self.dialect }).await
+                let mut group = Box::pin(definitions.find(service, name)).await?;
+                for _ in 0..GROUP_CHANGE_ATTEMPTS {
+                    self.permit(&group)?;
+                    match self.routed(Route { service, group: &group, dialect: self.dialect }).await
+                    {
+                        // `SEEK` may have replaced the group, and workers exit if they get `NOTFOUND`.
+                        Err(Refusal::NoSuchGroup { .. }) => {}
+                        reply => return reply,
+                    }
+                    group = Box::pin(definitions.successor(service, &group)).await?;
+                }
+                Err(Refusal::GroupsContended)
             }
         }
     }
 
     async fn routed(&self, route: Route<'_>) -> Result<Reply, Refusal> {
         match &self.command {
-            EGroup::Read(read) => Ok(match route.read(read, self.received).await? {
-                Some(batch) => Reply::Encoded(batch.into()),
-                None => self.encoded(|sink| sink.null()),
-            }),
+            EGroup::Read(read) => {
+                Ok(match route.read(read, self.received, &self.client.closed).await? {
+                    Some(batch) => Reply::Encoded(batch.into()),
+                    None => self.encoded(|sink| sink.null()),
+                })
+            }
             EGroup::Ack { delivery, .. }
             | EGroup::Release { delivery, .. }
+            | EGroup::Fail { delivery, .. }
             | EGroup::Park { delivery, .. } => {
                 route.finish(delivery.partition, &self.command).await.map(|()| Reply::OK)
+            }
+            EGroup::Resume(_) => Box::pin(route.resume()).await.map(|()| Reply::OK),
+            EGroup::Update(update) => {
+                Box::pin(route.service.update(route.group, update)).await.map(|()| Reply::OK)
+            }
+            EGroup::Seek(seek) => {
+                Box::pin(route.service.seek(route, seek)).await?;
+                seek.filter.iter().for_each(|filter| mistakes::check_group(&seek.group, filter));
+                Ok(Reply::OK)
             }
             EGroup::Retry { stream, .. } => {
                 let partition = stream.as_ref().map(|it| it.partition);

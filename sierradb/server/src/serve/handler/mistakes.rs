@@ -6,8 +6,8 @@ use std::sync::{Mutex, PoisonError};
 
 use bytes::Bytes;
 use sierradb_io::Mono;
-use sierradb_protocol::command::{EMAppend, ESub, GroupCreate};
-use sierradb_protocol::{Condition, Quoted, Selector};
+use sierradb_protocol::command::{EMAppend, ESub};
+use sierradb_protocol::{Condition, Filter, GroupName, Quoted, Selector};
 
 use super::Caller;
 use crate::base::limits::MISTAKE_WARNING_INTERVAL;
@@ -38,10 +38,10 @@ impl Reported {
 }
 
 /// Logs a warning if a new consumer group's filter contains `*`, which is matched literally.
-pub(super) fn check_group(create: &GroupCreate) {
-    let mut values = create.filter.alternatives.iter().flat_map(values_of);
+pub(super) fn check_group(group: &GroupName, filter: &Filter) {
+    let mut values = filter.alternatives.iter().flat_map(values_of);
     if let Some((option, value)) = values.find(|(_, value)| prose::has_wildcard(value)) {
-        let (group, value) = (create.group.as_str(), Quoted::new(value));
+        let (group, value) = (group.as_str(), Quoted::new(value));
         tracing::warn!(target: "sierradb_server::handler::mistakes", group, ?value, "{}", prose::no_wildcards(option));
     }
 }

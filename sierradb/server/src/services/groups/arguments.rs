@@ -6,6 +6,7 @@ use bytes::Bytes;
 use sierradb_protocol::command::{EPSub, GroupCreate, PushKind};
 use sierradb_protocol::{NoSuchPartition, PartitionId, PartitionSet, Selector};
 
+use super::definitions::Definition;
 use crate::base::filters::filter_bytes;
 use crate::base::limits::FILTER_VALUE_OVERHEAD_BYTES;
 
@@ -18,20 +19,40 @@ pub(super) fn starts(
     EPSub { partitions, from, window: None, push: PushKind::default() }.starts(partition_count)
 }
 
-/// Returns the names of the options in which two `EGROUP CREATE` requests differ. The order of filter values and
-/// alternatives is ignored, as are duplicates.
-pub(super) fn differences(
-    one: &GroupCreate,
-    other: &GroupCreate,
+/// Returns the options of `create` that have neither the first nor the current value of `group`. Applications send
+/// `EGROUP CREATE` at every start, and an operator's change must not make that fail.
+pub(super) fn conflicts(
+    group: &Definition,
+    create: &GroupCreate,
     partition_count: u16,
 ) -> Vec<&'static str> {
-    let differs = |list| values(one, list) != values(other, list);
-    let (names, prefixes, tags) =
-        (differs(|it| &it.names), differs(|it| &it.prefixes), differs(|it| &it.tags));
-    let options = [
+    let (first, current) = (group.original(), &group.settings().applied_to(group.create.clone()));
+    let with_first = differences(first, create, partition_count);
+    let mut options = differences(current, create, partition_count);
+    options.retain(|it| with_first.contains(it));
+    if !filter_differences(first, create).is_empty() {
+        options.extend(filter_differences(current, create));
+    }
+    options
+}
+
+fn differences(one: &GroupCreate, other: &GroupCreate, partition_count: u16) -> Vec<&'static str> {
+    differing([
         ("FROM", starts(one, partition_count) != starts(other, partition_count)),
         ("LEASE", one.lease_ms != other.lease_ms),
         ("TRIES", one.tries != other.tries),
+        ("DELAY", one.delay_ms != other.delay_ms),
+        ("REVISIT", one.revisit_ms != other.revisit_ms),
+        ("LANES", one.lanes != other.lanes),
+    ])
+}
+
+/// Returns the filter options that differ. The order of values and alternatives is ignored, as are duplicates.
+fn filter_differences(one: &GroupCreate, other: &GroupCreate) -> Vec<&'static str> {
+    let differs = |list| values(one, list) != values(other, list);
+    let (names, prefixes, tags) =
+        (differs(|it| &it.names), differs(|it| &it.prefixes), differs(|it| &it.tags));
+    differing([
         ("NAME", names),
         ("PREFIX", prefixes),
         ("TAG", tags),
@@ -39,7 +60,10 @@ pub(super) fn differences(
         ("OR", !(names || prefixes || tags) && alternatives(one) != alternatives(other)),
         ("SINCE", one.filter.since_ms != other.filter.since_ms),
         ("NOPAYLOAD", one.filter.omits_payload != other.filter.omits_payload),
-    ];
+    ])
+}
+
+fn differing(options: impl IntoIterator<Item = (&'static str, bool)>) -> Vec<&'static str> {
     options.into_iter().filter_map(|(option, differs)| differs.then_some(option)).collect()
 }
 

@@ -1,7 +1,7 @@
-//! The state machine of one consumer group in one partition. This module does no I/O and reads no clock.
+//! The state machine of one consumer group in one lane of a partition. This module does no I/O and reads no clock.
 //!
 //! Events reach a worker on two kinds of *track*, each with its own position. The main track moves through all events
-//! of the partition, but skips the events of parked streams. Each parked stream has its own track, which delivers those
+//! of the lane, but skips the events of parked streams. Each parked stream has its own track, which delivers those
 //! skipped events after `EGROUP RETRY`, until it has caught up with the main track.
 
 mod recompute;
@@ -9,10 +9,13 @@ mod recompute;
 mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::num::NonZeroU32;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use sierradb_io::Mono;
+
+use crate::base::limits::PARKED_MAX;
 
 /// A group's position in a partition or in one parked stream, with the delivery failures at that position.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -50,6 +53,15 @@ impl Position {
         }
     }
 
+    /// Advances to `next`. The failures stay if that passes no event of `batch`, but only filtered events before it.
+    fn advance_in(&mut self, batch: &Batch, next: u64) {
+        if batch.first.is_some_and(|first| next <= first) && next < self.failed_end {
+            self.next = self.next.max(next);
+        } else {
+            self.advance(next);
+        }
+    }
+
     fn fail(&mut self, batch: &Batch) {
         if batch.end <= self.next {
             return; // `RETRY … FROM` has skipped the batch
@@ -77,11 +89,24 @@ pub(super) struct Park {
     pub(super) version: u64,
     pub(super) reason: String,
     pub(super) is_retrying: bool,
+    /// Whether `REVISIT` began the retry, so that one failure parks the stream again.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(super) is_revisited: bool,
+}
+
+impl Park {
+    /// Starts a retry on request, which gets all of the group's `TRIES`.
+    pub(super) fn retry(&mut self) {
+        (self.is_retrying, self.is_revisited) = (true, false);
+    }
 }
 
 /// The end position and event count of a batch that is delivered to a worker.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Batch {
+    /// The sequence of the first event. A batch that 0.6.0 has handed over lacks it.
+    #[serde(default)]
+    pub(super) first: Option<u64>,
     /// The first sequence after the batch.
     pub(super) end: u64,
     pub(super) events: usize,
@@ -95,6 +120,9 @@ pub(super) struct Lease {
     pub(super) number: u64,
     pub(super) consumer: String,
     pub(super) batch: Batch,
+    /// The group's `LEASE` when the delivery began. It also applies to renewals.
+    #[serde(default)]
+    pub(super) duration_ms: u64,
     /// When the lease began, in nanoseconds of the leader's monotonic clock.
     #[serde(skip)]
     began: u64,
@@ -112,22 +140,30 @@ impl Lease {
         consumer: &str,
         batch: Batch,
         now: Mono,
+        duration_ms: u64,
         repeats: Option<&Self>,
     ) -> Self {
         let first_began = repeats.map_or(now.0, |it| it.first_began);
-        Self { number, consumer: consumer.to_owned(), batch, began: now.0, first_began }
+        Self {
+            number,
+            consumer: consumer.to_owned(),
+            batch,
+            duration_ms,
+            began: now.0,
+            first_began,
+        }
     }
 
     pub(super) fn renew(&mut self, now: Mono) {
         (self.began, self.first_began) = (now.0, now.0);
     }
 
-    pub(super) fn deadline(&self, lease: Duration) -> Mono {
-        Mono(self.began) + lease
+    pub(super) fn deadline(&self) -> Mono {
+        Mono(self.began) + Duration::from_millis(self.duration_ms)
     }
 }
 
-/// The state of one group in one partition.
+/// The state of one group in one lane of a partition.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct Cursor {
     #[serde(flatten)]
@@ -151,9 +187,18 @@ pub(super) struct Cursor {
     /// Whether a batch is being read from the log.
     #[serde(skip)]
     pub(super) is_busy: bool,
-    /// The end of the backoff after a failed log read. No batch is built before this time.
+    /// The end of the backoff after `EGROUP FAIL` or a failed log read. No batch is built before this time.
     #[serde(skip)]
     pub(super) not_before: Option<Mono>,
+    /// The reason for the last backoff, until a batch is completely acknowledged.
+    #[serde(skip)]
+    pub(super) last_error: Option<String>,
+    /// If `DELAY` holds back the main track: the append time of its next event.
+    #[serde(skip)]
+    pub(super) delayed_ns: Option<u64>,
+    /// Since when the parked streams have waited for the next round of `REVISIT`.
+    #[serde(skip)]
+    rests_since: Option<Mono>,
 }
 
 impl Cursor {
@@ -170,14 +215,56 @@ impl Cursor {
     }
 
     /// If the current lease has expired, removes it and records a failed delivery.
-    pub(super) fn expire(&mut self, now: Mono, lease: Duration) {
-        if let Some(expired) = self.lease.take_if(|it| it.deadline(lease) <= now) {
+    pub(super) fn expire(&mut self, now: Mono) {
+        if let Some(expired) = self.lease.take_if(|it| it.deadline() <= now) {
             self.fail(&expired.batch);
         }
     }
 
-    fn fail(&mut self, batch: &Batch) {
+    /// Records a failed delivery of `batch`.
+    pub(super) fn fail(&mut self, batch: &Batch) {
         self.track(batch.stream()).fail(batch);
+    }
+
+    /// Returns whether `REVISIT` has caused `batch`.
+    pub(super) fn is_revisit(&self, batch: &Batch) -> bool {
+        batch.stream().and_then(|it| self.parks.get(it)).is_some_and(|it| it.is_revisited)
+    }
+
+    /// Returns the reason for parking the stream of the next event on the track of `batch`, if that is due: the event has
+    /// used up its `tries`, has failed in a batch of its own, and parking would not exceed `PARKED_MAX`.
+    pub(super) fn gives_up(&mut self, batch: &Batch, tries: Option<NonZeroU32>) -> Option<String> {
+        let Position { failures, has_failed_alone, .. } = *self.track(batch.stream());
+        let is_due = has_failed_alone
+            && (self.is_revisit(batch) || tries.is_some_and(|it| failures >= it.get()))
+            && (batch.retry.is_some() || self.parks.len() < PARKED_MAX);
+        is_due.then(|| format!("failed {failures} tries"))
+    }
+
+    /// Retries the parked streams if they have waited for `pause`, and returns whether it did. The pause begins once the
+    /// previous round is over, because retries take precedence and could otherwise starve all other streams.
+    pub(super) fn revisit(&mut self, now: Mono, pause: Duration) -> bool {
+        if self.parks.values().all(|it| it.is_retrying)
+            || self.parks.values().any(|it| it.is_revisited)
+        {
+            self.rests_since = None;
+            return false;
+        }
+        if now < *self.rests_since.get_or_insert(now) + pause {
+            return false;
+        }
+        self.rests_since = None;
+        for (stream, park) in self.parks.iter_mut().filter(|(_, it)| !it.is_retrying) {
+            (park.is_retrying, park.is_revisited) = (true, true);
+            self.changed.insert(stream.clone());
+        }
+        true
+    }
+
+    /// Returns whether `number` is the current delivery, or the last one that a worker has finished.
+    pub(super) fn has_delivery(&self, number: u64) -> bool {
+        self.lease.as_ref().is_some_and(|it| it.number == number)
+            || self.ended.is_some_and(|it| it.0 == number)
     }
 
     /// Removes the current lease because its worker has sent another `EGROUP READ`. Returns the lease if the same batch
@@ -185,9 +272,9 @@ impl Cursor {
     ///
     /// Once a full lease duration has passed since the batch's first delivery, this records a failure and returns
     /// `None` instead. Otherwise a worker that crashes on an event and restarts at once would renew its lease forever.
-    pub(super) fn take_back(&mut self, now: Mono, lease: Duration) -> Option<Lease> {
+    pub(super) fn take_back(&mut self, now: Mono) -> Option<Lease> {
         let taken = self.lease.take()?;
-        if now < Mono(taken.first_began) + lease {
+        if now < Mono(taken.first_began) + Duration::from_millis(taken.duration_ms) {
             return Some(taken);
         }
         self.fail(&taken.batch);
@@ -204,10 +291,10 @@ impl Cursor {
     /// Marks the events of `batch` before `next` as done.
     pub(super) fn advance(&mut self, batch: &Batch, next: u64) {
         let Some((stream, end_version)) = &batch.retry else {
-            return self.position.advance(next);
+            return self.position.advance_in(batch, next);
         };
         if let Some(park) = self.park_mut(stream) {
-            park.position.advance(next);
+            park.position.advance_in(batch, next);
             if next >= batch.end {
                 park.version = park.version.max(*end_version);
             }
@@ -226,7 +313,13 @@ impl Cursor {
         if batch.retry.is_none() {
             self.position.advance(sequence + 1);
         }
-        let park = Park { position: Position::at(sequence), version, reason, is_retrying: false };
+        let park = Park {
+            position: Position::at(sequence),
+            version,
+            reason,
+            is_retrying: false,
+            is_revisited: false,
+        };
         self.parks.insert(stream.to_owned(), park);
         self.changed.insert(stream.to_owned());
     }

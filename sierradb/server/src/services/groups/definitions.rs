@@ -1,30 +1,28 @@
 //! The definitions of all consumer groups. They are stored as internal records (notes) in the stream `groups` of bucket
 //! 0, and each node caches them.
 //!
-//! The cache may be stale. It is refreshed when a request names an unknown group, when another node has deleted a
+//! The cache may be stale. It is refreshed when a request names an unknown group, when another node has changed a
 //! group, and once per second.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use sierradb::note::{self, NoteStream};
-use sierradb::{AppendError, Arrival, EventRecord, ExpectedVersion, Feature, ReadRange, Search};
+use sierradb::note::NoteStream;
+use sierradb::{EventRecord, Feature, ReadRange, Search};
 use sierradb_protocol::command::{AnyCommand, EGroup, GroupCreate};
 use sierradb_protocol::{GroupName, PartitionId, Refusal};
 use tokio::sync::Notify;
 use uuid::Uuid;
 
+use super::settings::Settings;
 use super::{Groups, arguments};
 use crate::base::errors;
-use crate::base::limits::{
-    GROUP_CHANGE_ATTEMPTS, GROUP_CURSORS_MAX, GROUP_FILTERS_MAX_BYTES, GROUPS_MAX,
-};
 
-const CREATED: &str = "created";
-const DELETED: &str = "deleted";
+pub(super) const CREATED: &str = "created";
+pub(super) const UPDATED: &str = "updated";
+pub(super) const DELETED: &str = "deleted";
 /// The maximum number of internal records (notes) to fetch from the log in one read.
 pub(super) const NOTES_PER_READ: usize = 1_000;
 
@@ -35,10 +33,14 @@ pub(crate) struct Definition {
     pub(crate) id: Uuid,
     /// The stream version of the internal log record that created the group.
     pub(super) version: u64,
+    /// The arguments as of `CREATE` or the last `SEEK`. [`Self::settings`] has the values after later updates.
     pub(crate) create: GroupCreate,
+    /// After a `SEEK`: the arguments of the `CREATE`.
+    original: Option<GroupCreate>,
+    settings: Mutex<Settings>,
     pub(super) search: Search,
-    /// The bytes that this group is charged against the limit [`GROUP_FILTERS_MAX_BYTES`].
-    size_bytes: usize,
+    /// The bytes that this group is charged against the limit `GROUP_FILTERS_MAX_BYTES`.
+    pub(super) size_bytes: usize,
     starts: Vec<u64>,
     database_id: Uuid,
     /// Wakes the requests on this node that wait for the group's state to change.
@@ -47,32 +49,78 @@ pub(crate) struct Definition {
 
 /// The JSON payload of the internal `created` log record, which defines a new consumer group.
 #[derive(Serialize, Deserialize)]
-struct Created {
+pub(super) struct Created {
     /// The arguments of the `EGROUP CREATE` request. They are stored in command syntax, which every release must parse
     /// anyway.
     request: Vec<String>,
     /// The sequence at which the group starts in each partition.
     starts: Vec<u64>,
     database_id: Uuid,
+    /// After a `SEEK`: the `request` that first created the group.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    original: Option<Vec<String>>,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_paused: bool,
+}
+
+/// The JSON payload of the note `updated`, which replaces all settings of a group.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Updated {
+    pub(super) id: Uuid,
+    pub(super) settings: Settings,
+}
+
+impl Created {
+    pub(super) fn new(service: &Groups, create: &GroupCreate, starts: Vec<u64>) -> Self {
+        let (request, database_id) = (encode_request(create), service.database.identity());
+        Self { request, starts, database_id, original: None, is_paused: false }
+    }
+
+    /// Adds what a `SEEK` keeps of `group`, apart from its arguments.
+    pub(super) fn replacing(self, group: &Definition) -> Self {
+        let original = Some(encode_request(group.original()));
+        Self { original, is_paused: group.settings().is_paused, ..self }
+    }
 }
 
 impl Definition {
     fn decode(note: &EventRecord) -> Option<Self> {
-        let Created { request, starts, database_id } =
+        let Created { request, starts, database_id, original, is_paused } =
             serde_json::from_slice(&note.payload).ok()?;
-        let request: Vec<Bytes> = request.into_iter().map(Bytes::from).collect();
-        let AnyCommand::EGroup(EGroup::Create(create)) = AnyCommand::from_args(&request).ok()?
-        else {
-            return None;
-        };
-        let (id, version) = (note.event_id, note.stream_version);
-        let search = Search::new(create.filter.clone());
-        let (size_bytes, changed) = (arguments::size_bytes(&create, starts.len()), Notify::new());
-        Some(Self { id, version, create, search, size_bytes, starts, database_id, changed })
+        let (create, original) = (decode_request(request)?, original.and_then(decode_request));
+        let sizes =
+            original.iter().chain([&create]).map(|it| arguments::size_bytes(it, starts.len()));
+        Some(Self {
+            id: note.event_id,
+            version: note.stream_version,
+            size_bytes: sizes.sum(),
+            search: Search::new(create.filter.clone()),
+            settings: Mutex::new(Settings::new(&create, is_paused)),
+            create,
+            original,
+            starts,
+            database_id,
+            changed: Notify::new(),
+        })
     }
 
-    pub(super) fn lease(&self) -> Duration {
-        Duration::from_millis(self.create.lease_ms)
+    pub(super) fn settings(&self) -> Settings {
+        *self.settings.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns the arguments that first created the group.
+    pub(super) fn original(&self) -> &GroupCreate {
+        self.original.as_ref().unwrap_or(&self.create)
+    }
+
+    pub(super) fn lanes(&self) -> usize {
+        self.create.lanes.into()
+    }
+
+    /// Returns the lane of a stream. Saved positions depend on this hash, so it must never change.
+    pub(super) fn lane_of(&self, stream_id: &[u8]) -> usize {
+        let lane = xxhash_rust::xxh3::xxh3_64(stream_id) % u64::from(self.create.lanes);
+        usize::try_from(lane).unwrap_or(0)
     }
 
     /// Returns the group's start sequence in a partition. The result is clamped to any restore point, because a restore
@@ -91,14 +139,14 @@ impl Definition {
 pub(crate) struct Definitions {
     known: Mutex<Known>,
     /// Serializes the changes made through this node, so that they do not cause version conflicts with each other.
-    turn: tokio::sync::Mutex<()>,
+    pub(super) turn: tokio::sync::Mutex<()>,
 }
 
 #[derive(Default)]
-struct Known {
+pub(super) struct Known {
     /// The number of definition records (notes) applied so far, which is also the version of the next record.
-    len: u64,
-    by_name: BTreeMap<GroupName, Arc<Definition>>,
+    pub(super) len: u64,
+    pub(super) by_name: BTreeMap<GroupName, Arc<Definition>>,
     by_id: BTreeMap<Uuid, Arc<Definition>>,
 }
 
@@ -112,9 +160,15 @@ impl Known {
         if is_named(CREATED)
             && let Some(group) = Definition::decode(note).map(Arc::new)
         {
-            self.remove(&group.create.group); // its deletion may have been lost
+            self.remove(&group.create.group); // `SEEK` replaces it, or its deletion was lost
             self.by_id.insert(group.id, Arc::clone(&group));
             self.by_name.insert(group.create.group.clone(), group);
+        } else if is_named(UPDATED)
+            && let Ok(Updated { id, settings }) = serde_json::from_slice(&note.payload)
+            && let Some(group) = self.by_id.get(&id)
+        {
+            *group.settings.lock().unwrap_or_else(PoisonError::into_inner) = settings;
+            group.changed.notify_waiters();
         } else if is_named(DELETED)
             && let Ok(name) = GroupName::new(&note.payload)
         {
@@ -123,36 +177,15 @@ impl Known {
             tracing::warn!(
                 target: "sierradb_server::groups::definitions",
                 version = note.stream_version,
-                "the record of a created or deleted consumer group is lost; compare `sierradb group list` with your applications"
+                "the record of a created, changed or deleted consumer group is lost; compare `sierradb group list` with your applications"
             );
         }
     }
 
-    /// Returns true if `create` defines a new group, and false if an identical group exists. Fails if the existing
-    /// group has different arguments, or if a new group would exceed a limit.
-    fn admits(&self, create: &GroupCreate, partition_count: u16) -> Result<bool, Refusal> {
-        if let Some(group) = self.by_name.get(&create.group) {
-            let options = arguments::differences(&group.create, create, partition_count);
-            return match options.is_empty() {
-                true => Ok(false),
-                false => Err(Refusal::GroupDiffers { group: create.group.clone(), options }),
-            };
-        }
-        let limit = GROUPS_MAX.min(GROUP_CURSORS_MAX / usize::from(partition_count));
-        if self.by_name.len() >= limit {
-            return Err(Refusal::TooManyGroups { limit });
-        }
-        let own_bytes = arguments::size_bytes(create, partition_count.into());
-        let size_bytes = own_bytes + self.by_name.values().map(|it| it.size_bytes).sum::<usize>();
-        // Always allow a group that uses no filter memory, because groups created by release 0.6.0 may already exceed
-        // the limit.
-        if own_bytes > 0 && size_bytes > GROUP_FILTERS_MAX_BYTES {
-            return Err(Refusal::GroupFiltersTooLarge {
-                size_bytes,
-                limit_bytes: GROUP_FILTERS_MAX_BYTES,
-            });
-        }
-        Ok(true)
+    /// Fails if `group` was deleted or replaced.
+    pub(super) fn require(&self, group: &Definition) -> Result<(), Refusal> {
+        let missing = || Refusal::NoSuchGroup { group: group.create.group.clone() };
+        self.by_id.get(&group.id).map(drop).ok_or_else(missing)
     }
 
     fn remove(&mut self, name: &GroupName) {
@@ -164,7 +197,7 @@ impl Known {
 }
 
 impl Definitions {
-    fn known(&self) -> MutexGuard<'_, Known> {
+    pub(super) fn known(&self) -> MutexGuard<'_, Known> {
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -180,7 +213,7 @@ impl Definitions {
         version < known.len && !known.by_id.contains_key(&id)
     }
 
-    /// Updates the cache with all group creations and deletions that are committed so far.
+    /// Updates the cache with all changes of groups that are committed so far.
     pub(crate) async fn refresh(&self, service: &Groups) -> Result<(), Refusal> {
         // Read the definitions only if the `Groups` feature flag is enabled. Without it no groups exist, and other
         // nodes may run a release that cannot read internal records.
@@ -231,83 +264,29 @@ impl Definitions {
         Ok(self.known().by_id.get(&id).cloned())
     }
 
-    /// Creates a group, unless it exists with the same arguments.
-    pub(crate) async fn create(
+    /// Returns the group that now has the name of `gone`, which some node knows to be deleted or replaced.
+    pub(crate) async fn successor(
         &self,
         service: &Groups,
-        create: GroupCreate,
-    ) -> Result<(), Refusal> {
-        let payload = encode(service, &create).await?;
-        let _turn = self.turn.lock().await;
-        service.database.enable(Feature::Groups).await?;
-        let change = |known: &Known| {
-            let is_new = known.admits(&create, service.database.partition_count())?;
-            Ok(is_new.then(|| (CREATED, payload.clone())))
-        };
-        self.change(service, change).await.map(drop)
-    }
-
-    /// Deletes a group if the permission check `permit` succeeds. Returns whether the group existed.
-    pub(crate) async fn delete(
-        &self,
-        service: &Groups,
-        name: &GroupName,
-        permit: impl Fn(&Definition) -> Result<(), Refusal>,
-    ) -> Result<bool, Refusal> {
-        let _turn = self.turn.lock().await;
-        let note = |()| (DELETED, Bytes::from(name.to_string()));
-        self.change(service, |known| {
-            known.by_name.get(name).map(|it| permit(it).map(note)).transpose()
-        })
-        .await
-    }
-
-    /// Calls `decide` with the latest definitions, and appends the record that it returns, if any. Retries after a
-    /// concurrent change. Returns whether a record was appended.
-    async fn change(
-        &self,
-        service: &Groups,
-        decide: impl Fn(&Known) -> Result<Option<(&'static str, Bytes)>, Refusal>,
-    ) -> Result<bool, Refusal> {
-        for _ in 0..GROUP_CHANGE_ATTEMPTS {
+        gone: &Definition,
+    ) -> Result<Arc<Definition>, Refusal> {
+        if !self.is_deleted(gone.id, gone.version) {
             self.refresh(service).await?;
-            let note = {
-                let known = self.known();
-                let Some(content) = decide(&known)? else { return Ok(false) };
-                let last = known.len.checked_sub(1);
-                let expected = last.map_or(ExpectedVersion::Empty, ExpectedVersion::Exact);
-                note::new(&service.io, (0, NoteStream::Groups), content, expected)
-            };
-            match service.database.begin_append(note, Arrival::now(&service.io)).await {
-                // The change is already durable, so ignore a failed cache refresh. The background task refreshes again.
-                Ok(_) => {
-                    self.refresh(service).await.ok();
-                    return Ok(true);
-                }
-                Err(AppendError::WrongVersion { .. }) => {}
-                Err(error) => return Err(errors::of_append(error)),
-            }
         }
-        Err(Refusal::GroupsContended)
+        let name = &gone.create.group;
+        self.named(name).ok_or_else(|| Refusal::NoSuchGroup { group: name.clone() })
     }
 }
 
-/// Encodes the log record for a new group, with its `FROM` option resolved to a start sequence for each partition.
-async fn encode(service: &Groups, create: &GroupCreate) -> Result<Bytes, Refusal> {
-    let mut starts = Vec::new();
-    for (partition, start) in arguments::starts(create, service.database.partition_count())? {
-        let end = match start {
-            Some(0) => 0,
-            _ => service.database.next_sequence(partition).await.map_err(errors::of_read)?,
-        };
-        match start.unwrap_or(end) {
-            from if from > end => return Err(Refusal::BeyondEnd { partition, from }),
-            from => starts.push(from),
-        }
-    }
+fn encode_request(create: &GroupCreate) -> Vec<String> {
     let request = AnyCommand::from(EGroup::Create(create.clone())).to_args();
-    let request = request.iter().map(|word| String::from_utf8_lossy(word).into_owned()).collect();
-    let created = Created { request, starts, database_id: service.database.identity() };
-    let payload = serde_json::to_vec(&created).map_err(|it| errors::internal(&it.to_string()))?;
-    Ok(payload.into())
+    request.iter().map(|word| String::from_utf8_lossy(word).into_owned()).collect()
+}
+
+fn decode_request(request: Vec<String>) -> Option<GroupCreate> {
+    let request: Vec<Bytes> = request.into_iter().map(Bytes::from).collect();
+    let Ok(AnyCommand::EGroup(EGroup::Create(create))) = AnyCommand::from_args(&request) else {
+        return None;
+    };
+    Some(create)
 }

@@ -1,35 +1,37 @@
 //! Builds a consumer group's next batch from one bucket, and leases the batch to a consumer.
 //!
-//! No lock is held while events are read. Instead, the partition's cursor is marked as busy, and only `EGROUP RETRY`
-//! can change that cursor until the read ends.
+//! No lock is held while events are read. Instead, the lane's cursor is marked as busy, and only `EGROUP RETRY` and
+//! `REVISIT` can change that cursor until the read ends.
 
 use bytes::{Bytes, BytesMut};
-use sierradb::{EventRecord, EventRef, EventVisitor, ReadError, ReadRange, Search};
+use sierradb::{EventRecord, EventRef, EventVisitor, Matches, ReadError, ReadRange, Search};
 use sierradb_io::{Mono, mutant, site};
 use sierradb_net::{Dialect, Encoder};
 use sierradb_protocol::command::GroupRead;
 use sierradb_protocol::limits::{EVENT_OVERHEAD_BYTES, SCAN_COUNT_DEFAULT};
-use sierradb_protocol::reply::write_group_batch_head;
+use sierradb_protocol::reply::GroupBatchView;
 use sierradb_protocol::{Delivery, PartitionId, StreamId};
 
 use super::Groups;
 use super::cursor::{Batch, Cursor, Lease, Position};
 use super::definitions::Definition;
-use super::lead::{Lead, cursor_of};
+use super::lead::{Lead, no_cursor};
 use super::message::{Fault, Outcome};
-use super::offer::{has_work, is_free};
-use super::progress::GroupState;
+use super::offer::{due_ns, has_work, is_free};
+use super::state::GroupState;
 use crate::base::errors;
 use crate::base::event::view;
 use crate::base::knobs::{GROUP_BATCH_MAX_BYTES, GROUP_SKIPS_UNSAVED};
-use crate::base::limits::{GROUP_TICK, PARKED_MAX};
+use crate::base::limits::GROUP_TICK;
 
-/// Describes the events to read for one batch. The partition is reserved for this read until the plan is dropped.
+/// Describes the events to read for one batch. The lane is reserved for this read until the plan is dropped.
 struct Plan<'a> {
     service: &'a Groups,
     lead: &'a Lead,
     group: &'a Definition,
     partition: PartitionId,
+    /// The index of the lane's cursor.
+    nth: usize,
     position: Position,
     /// For the retry of a parked stream: the stream id, and the version to read from.
     retry: Option<(String, u64)>,
@@ -41,16 +43,28 @@ struct Plan<'a> {
 }
 
 /// The events that `Plan::find` has read for a batch.
+#[derive(Default)]
 struct PlannedEvents {
     events: Vec<EventRecord>,
     /// The position up to which the log was read for this batch.
     batch: Batch,
     /// For the retry of a parked stream: whether the stream has no further events before `Plan::end`.
     is_complete: bool,
+    /// The append time of the event after the batch, if `DELAY` holds it back.
+    delayed_ns: Option<u64>,
+}
+
+/// The result of `Plan::lease`.
+enum Leasing {
+    /// The events are leased under this delivery number.
+    Done(u64),
+    /// There is nothing to deliver.
+    Passed,
+    NeedsClaim,
 }
 
 /// Leases the next batch in this bucket to the consumer. Returns [`Outcome::NotYet`] if no batch was built, in which
-/// case one partition's position may still have advanced past skipped events.
+/// case positions may still have advanced past skipped events.
 pub(super) async fn take(
     service: &Groups,
     lead: &Lead,
@@ -58,30 +72,36 @@ pub(super) async fn take(
     read: &GroupRead,
     dialect: Dialect,
 ) -> Result<Outcome, Fault> {
-    lead.claim(service, group).await?;
-    let plan =
-        lead.with_group(service, group, |state, now| plan(service, lead, group, read, state, now));
-    let Some(plan) = plan? else { return Ok(Outcome::NotYet) };
-    let mut found = match plan.find().await {
-        Ok(found) => found,
-        Err(error) => {
-            // Pause reads of this partition for a while, so that the group's other partitions can still be served.
-            plan.with_cursor(|it| it.not_before = Some(service.io.clock().now() + GROUP_TICK));
-            return Err(errors::of_read(error).into());
+    // A new event gives every lane something to examine, so one request tries as many lanes as a partition has.
+    for _ in 0..group.lanes() {
+        let plan = lead
+            .with_group(service, group, |state, now| plan(service, lead, group, read, state, now));
+        let Some(plan) = plan? else { break };
+        let mut found = plan.find().await.map_err(|error| plan.back_off(error))?;
+        service.io.chaos(site!("groups.found")).await;
+        let mut leasing = plan.lease(read.consumer.as_str(), &mut found)?;
+        // The claim waits for a match, so that a group whose filter passes nothing stays closed.
+        if matches!(leasing, Leasing::NeedsClaim) {
+            Box::pin(lead.claim(service, group)).await?;
+            leasing = plan.lease(read.consumer.as_str(), &mut found)?;
         }
-    };
-    service.io.chaos(site!("groups.found")).await;
-    let Some(number) = plan.lease(read.consumer.as_str(), &mut found)? else {
-        return Ok(Outcome::NotYet);
-    };
-    let (delivery, tries) =
-        (Delivery { partition: plan.partition, number }, plan.position.failures.saturating_add(1));
-    drop(plan);
-    Ok(Outcome::Batch(encode(read, dialect, delivery, tries, &found)))
+        if let Leasing::Done(number) = leasing {
+            let head = GroupBatchView {
+                delivery: Delivery { partition: plan.partition, number },
+                next: found.batch.end,
+                tries: plan.position.failures.saturating_add(1),
+                events: found.events.len(),
+                lane: u8::try_from(plan.lane()).ok().filter(|_| group.lanes() > 1),
+            };
+            drop(plan);
+            return Ok(Outcome::Batch(encode(read, dialect, head, &found.events)));
+        }
+    }
+    Ok(Outcome::NotYet)
 }
 
-/// Chooses and reserves a partition to read. It prefers a partition in which the consumer already has a lease, and
-/// otherwise picks the next free partition with pending events, round-robin.
+/// Chooses and reserves a lane to read. It prefers a lane in which the consumer already has a lease, and otherwise picks
+/// the next free lane with pending events, round-robin.
 fn plan<'a>(
     service: &'a Groups,
     lead: &'a Lead,
@@ -90,19 +110,23 @@ fn plan<'a>(
     state: &mut GroupState,
     now: Mono,
 ) -> Option<Plan<'a>> {
+    if state.inherited_at.is_some() || group.settings().is_paused {
+        return None;
+    }
     let (feed, count) = (service.database.local().watch_all(), state.cursors.len());
-    let all = || service.database.partitions_of(lead.bucket_id).zip(&state.cursors).enumerate();
+    let all = || lead.partitions(service, group).zip(&state.cursors).enumerate();
     let is_own =
         |it: &Cursor| it.lease.as_ref().is_some_and(|it| it.consumer == read.consumer.as_str());
     let mut in_turn = all().skip(state.turn).chain(all().take(state.turn));
     let (nth, (partition, _)) = all().find(|(_, (_, cursor))| is_own(cursor)).or_else(|| {
-        in_turn
-            .find(|(_, (it, cursor))| is_free(cursor, now) && has_work(cursor, feed.watermark(*it)))
+        in_turn.find(|(_, (it, cursor))| {
+            is_free(cursor, now) && has_work(service, group, cursor, feed.watermark(*it))
+        })
     })?;
     drop(in_turn);
     state.turn = (nth + 1) % count;
-    let cursor = state.cursors.get_mut(nth).filter(|_| !state.is_inherited)?;
-    let repeats = cursor.take_back(now, group.lease());
+    let cursor = state.cursors.get_mut(nth)?;
+    let repeats = cursor.take_back(now);
     let stream = match &repeats {
         Some(lease) => lease.batch.stream().map(str::to_owned),
         None => cursor.retrying().map(|(stream, _)| stream.clone()),
@@ -116,105 +140,140 @@ fn plan<'a>(
         None => (track_end, if position.failures > 0 { 1 } else { asked }),
     };
     cursor.is_busy = true;
-    Some(Plan { service, lead, group, partition, position, retry, end, max_events, repeats })
+    Some(Plan { service, lead, group, partition, nth, position, retry, end, max_events, repeats })
 }
 
 impl Plan<'_> {
+    fn lane(&self) -> usize {
+        self.nth % self.group.lanes()
+    }
+
     async fn find(&self) -> Result<PlannedEvents, ReadError> {
         let (database, search) = (&self.service.database, &self.group.search);
         let max_bytes = GROUP_BATCH_MAX_BYTES.get().min(self.service.reply_max_bytes);
-        let range = |start| ReadRange { max_bytes, ..ReadRange::from(start, self.max_events) };
+        let range = |start, count| ReadRange { max_bytes, ..ReadRange::from(start, count) };
         let next = self.position.next;
         let Some((stream, version)) = &self.retry else {
-            let range = ReadRange { end: self.end - 1, ..range(next) };
-            let matches = database.search(self.partition, search, range).await?;
-            let batch = Batch { end: matches.next.min(self.end), events: 0, retry: None };
-            return Ok(PlannedEvents { events: matches.events, batch, is_complete: false });
+            let range = ReadRange {
+                end: self.end - 1,
+                ..range(next, self.max_events * self.group.lanes())
+            };
+            return Ok(self.select(database.search(self.partition, search, range).await?));
         };
         let version = version + u64::from(mutant!(self.service.io, retry_skips_event));
-        let batch = Batch { end: next, events: 0, retry: Some((stream.clone(), version)) };
-        let found = PlannedEvents { events: Vec::new(), batch, is_complete: false };
+        let batch = Batch { end: next, retry: Some((stream.clone(), version)), ..Batch::default() };
+        let found = PlannedEvents { batch, ..PlannedEvents::default() };
         let mut waiting = Waiting { search, sequences: next..self.end, found };
         let Ok(stream) = StreamId::new(stream.clone()) else {
             return Ok(PlannedEvents { is_complete: true, ..waiting.found });
         };
-        let visited = database.visit_stream(self.partition, &stream, range(version), &mut waiting);
+        let visited = database.visit_stream(
+            self.partition,
+            &stream,
+            range(version, self.max_events),
+            &mut waiting,
+        );
         let has_more = visited.await?.has_more;
         Ok(PlannedEvents { is_complete: waiting.found.is_complete || !has_more, ..waiting.found })
     }
 
-    /// Leases the found events to `consumer`, and returns the delivery number. If there are no events to deliver,
-    /// advances the group's position instead and returns `None`.
-    fn lease(&self, consumer: &str, found: &mut PlannedEvents) -> Result<Option<u64>, Fault> {
-        let Self { service, lead, group, partition, .. } = *self;
+    /// Keeps the matches that are due and belong to the lane, up to the size of the batch.
+    fn select(&self, matches: Matches) -> PlannedEvents {
+        let Matches { mut events, append_times_ns: times, next, .. } = matches;
+        let mut end = next.min(self.end);
+        let mut cut = |events: &mut Vec<EventRecord>, len: usize| {
+            end = events.get(len).map_or(end, |it| it.partition_sequence);
+            events.truncate(len);
+        };
+        let mut due = due_ns(self.service, self.group)
+            .map_or(events.len(), |due| times.partition_point(|it| *it <= due));
+        if due > 0 && mutant!(self.service.io, delay_tests_first_event) {
+            due = events.len();
+        }
+        cut(&mut events, due);
+        if self.group.lanes() > 1 {
+            events.retain(|it| self.group.lane_of(&it.stream_id) == self.lane());
+            cut(&mut events, self.max_events);
+        }
+        let delayed_ns = times.get(due).copied().filter(|_| events.is_empty());
+        PlannedEvents {
+            events,
+            batch: Batch { end, ..Batch::default() },
+            is_complete: false,
+            delayed_ns,
+        }
+    }
+
+    /// Pauses the lane after a failed read, so that the group's other partitions can still be served.
+    fn back_off(&self, error: ReadError) -> Fault {
+        let refusal = errors::of_read(error);
+        self.with_cursor(|cursor| {
+            cursor.not_before = Some(self.service.io.clock().now() + GROUP_TICK);
+            cursor.last_error = Some(refusal.to_string());
+        });
+        refusal.into()
+    }
+
+    /// Leases the found events to `consumer`. If there are no events to deliver, advances the group's position instead.
+    fn lease(&self, consumer: &str, found: &mut PlannedEvents) -> Result<Leasing, Fault> {
+        let Self { service, lead, group, .. } = *self;
+        let settings = group.settings();
         let mut state = lead.state();
         if state.progress.counter == u32::MAX {
             (state.progress.epoch, state.progress.counter) = (state.progress.epoch + 1, 0);
         }
         let (epoch, counter) = (state.progress.epoch, state.progress.counter + 1);
         let (group_state, now) = lead.group_in(&mut state, service, group)?;
-        let is_claimed = group_state.claimed == Some(epoch);
-        let cursor = cursor_of(service, group_state, partition)?;
-        // Discard the batch if, during the read, a leadership handover revoked this node's right to deliver, or `RETRY
-        // … FROM` changed the position.
-        if !is_claimed || *cursor.track(found.batch.stream()) != self.position {
-            return Ok(None);
+        let is_claimed = group_state.is_claimed(epoch, settings.lease_ms);
+        let cursor = group_state.cursors.get_mut(self.nth).ok_or_else(no_cursor)?;
+        // Discard the batch if, during the read, the group was paused or `RETRY … FROM` changed the position.
+        if settings.is_paused || *cursor.track(found.batch.stream()) != self.position {
+            return Ok(Leasing::Passed);
         }
+        cursor.delayed_ns = found.delayed_ns;
         if self.retry.is_none()
             && !cursor.parks.is_empty()
             && !mutant!(service.io, parked_stream_delivered)
         {
             found.events.retain(|it| !cursor.parks.contains_key(stream_of(it)));
         }
-        // The event whose delivery failed has since been trimmed, or an erasure removed the tags that matched the
-        // filter. Advance past it, so that its failures do not cause the next event's stream to be parked.
-        if let Some(first) = found.events.first()
-            && service.database.may_have_removals()
-            && self.position.has_failed_before(first.partition_sequence)
-        {
-            cursor.track(found.batch.stream()).advance(first.partition_sequence);
-            state.progress.touch(group.id);
-            return Ok(None);
-        }
-        found.batch.events = found.events.len();
-        if found.events.is_empty() || self.gives_up(cursor) {
+        let Some(first) = found.events.first() else {
             if self.pass(cursor, found) {
                 state.progress.touch(group.id);
             }
-            return Ok(None);
-        }
-        let number = epoch << 32 | u64::from(counter);
-        cursor.lease =
-            Some(Lease::new(number, consumer, found.batch.clone(), now, self.repeats.as_ref()));
-        state.progress.counter = counter;
-        Ok(Some(number))
-    }
-
-    /// Returns whether to park the first event's stream: the event has reached the group's `TRIES` limit, has failed in
-    /// a batch of its own, and parking would not exceed `PARKED_MAX`.
-    fn gives_up(&self, cursor: &Cursor) -> bool {
-        let Position { failures, has_failed_alone, .. } = self.position;
-        self.group.create.tries.is_some_and(|tries| failures >= tries.get())
-            && has_failed_alone
-            && (self.retry.is_some() || cursor.parks.len() < PARKED_MAX)
-    }
-
-    /// Handles a read that results in no delivery. If `found` has an event, that event has exhausted its tries, so its
-    /// stream is parked. Otherwise the position advances past the examined range. Returns whether the change should be
-    /// saved.
-    fn pass(&self, cursor: &mut Cursor, found: &PlannedEvents) -> bool {
-        let PlannedEvents { events, batch, is_complete } = found;
-        if let Some(event) = events.first() {
-            let stream = stream_of(event);
-            cursor.park(
+            return Ok(Leasing::Passed);
+        };
+        let sequence = first.partition_sequence;
+        (found.batch.first, found.batch.events) = (Some(sequence), found.events.len());
+        if self.position.has_failed_before(sequence) {
+            // The events that failed are done, trimmed, or no longer match after an erasure. Their failures must not
+            // cause the next event's stream to be parked.
+            cursor.advance(&Batch { first: None, ..found.batch.clone() }, sequence);
+        } else if let Some(reason) = cursor.gives_up(&found.batch, settings.tries) {
+            cursor.park(&found.batch, stream_of(first), first.stream_version, sequence, reason);
+        } else if is_claimed {
+            let (number, batch) = (epoch << 32 | u64::from(counter), found.batch.clone());
+            cursor.lease = Some(Lease::new(
+                number,
+                consumer,
                 batch,
-                stream,
-                event.stream_version,
-                event.partition_sequence,
-                format!("failed {} tries", self.position.failures),
-            );
-            return true;
+                now,
+                settings.lease_ms,
+                self.repeats.as_ref(),
+            ));
+            group_state.was_active = true;
+            state.progress.counter = counter;
+            return Ok(Leasing::Done(number));
+        } else {
+            return Ok(Leasing::NeedsClaim);
         }
+        state.progress.touch(group.id);
+        Ok(Leasing::Passed)
+    }
+
+    /// Advances past an examined range without events to deliver. Returns whether the change should be saved.
+    fn pass(&self, cursor: &mut Cursor, found: &PlannedEvents) -> bool {
+        let PlannedEvents { batch, is_complete, .. } = found;
         cursor.advance(batch, batch.end);
         cursor.skipped += batch.end.saturating_sub(self.position.next);
         // Unpark the stream once its retry has caught up with the main position. A redelivered batch does not prove
@@ -228,14 +287,14 @@ impl Plan<'_> {
     fn with_cursor(&self, change: impl FnOnce(&mut Cursor)) {
         let mut state = self.lead.state();
         let group = state.progress.groups.get_mut(&self.group.id);
-        group.and_then(|it| cursor_of(self.service, it, self.partition).ok()).map(change);
+        group.and_then(|it| it.cursors.get_mut(self.nth)).map(change);
     }
 }
 
 impl Drop for Plan<'_> {
     fn drop(&mut self) {
         self.with_cursor(|cursor| cursor.is_busy = false);
-        // The partition is no longer reserved. Wake blocked readers, so that they can start waiting for its lease to
+        // The lane is no longer reserved. Wake blocked readers, so that they can start waiting for its lease to
         // expire or for its next event.
         self.group.changed.notify_waiters();
     }
@@ -275,17 +334,13 @@ impl EventVisitor for Waiting<'_> {
 fn encode(
     read: &GroupRead,
     dialect: Dialect,
-    delivery: Delivery,
-    tries: u32,
-    found: &PlannedEvents,
+    head: GroupBatchView,
+    events: &[EventRecord],
 ) -> Bytes {
-    let size: usize = found.events.iter().map(|it| it.data_len() + EVENT_OVERHEAD_BYTES).sum();
+    let size: usize = events.iter().map(|it| it.data_len() + EVENT_OVERHEAD_BYTES).sum();
     let mut bytes = BytesMut::with_capacity(size);
     let mut sink = Encoder::new(&mut bytes, dialect);
-    write_group_batch_head(&mut sink, delivery, found.batch.end, tries, found.events.len());
-    for event in &found.events {
-        view(event).write(read.fields, &mut sink);
-    }
+    head.write(&mut sink, |sink| events.iter().for_each(|it| view(it).write(read.fields, sink)));
     drop(sink);
     bytes.freeze()
 }

@@ -1,7 +1,8 @@
 //! Determines which events retention must keep because a consumer group may still need them.
 //!
 //! A group's saved position never decreases, and a stream is never newly parked before that position. So an outdated
-//! copy of the saved positions is still safe to use. Only a newly created group can need earlier events.
+//! copy of the saved positions is still safe to use. Only a new group id, from `CREATE` or `SEEK`, can need earlier
+//! events.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -106,7 +107,8 @@ fn hold_of(service: &Groups, lead: &Lead, group: &Definition, prefix: &str) -> R
     };
     let mut state = lead.state();
     let cursors = &lead.group_in(&mut state, service, group)?.0.cursors;
-    let floors = cursors.iter().map(floor).collect();
+    let floors =
+        cursors.chunks(group.lanes()).filter_map(|lanes| lanes.iter().map(floor).min()).collect();
     // A position that advances only by skipping events is not marked as unsaved right away. Mark it now, so that the
     // positions returned here are durable after the next save.
     if cursors.iter().any(|it| it.skipped > 0) {

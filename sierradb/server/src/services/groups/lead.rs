@@ -13,7 +13,8 @@ use tokio::sync::OnceCell;
 use super::cursor::Cursor;
 use super::definitions::{Definition, Definitions, NOTES_PER_READ};
 use super::message::Fault;
-use super::progress::{GroupState, NOTE_NAME, Progress, Replay, base_of};
+use super::progress::{NOTE_NAME, Progress, Replay, base_of};
+use super::state::GroupState;
 use crate::base::errors;
 use crate::base::knobs::PROGRESS_NOTE_BYTES;
 use crate::base::limits::PROGRESS_SPARE_ITEMS;
@@ -41,7 +42,7 @@ pub(super) struct Lead {
     pub(super) bucket_id: u16,
     leadership: Leadership,
     /// When this node first noticed that it leads the bucket. All leases from earlier leaders began before this time.
-    pub(super) since: Mono,
+    since: Mono,
     loaded: OnceCell<()>,
     state: Mutex<LeadState>,
     /// Held while saving progress, so that the log records of concurrent saves do not interleave.
@@ -161,9 +162,23 @@ impl Lead {
         }
         progress.forgets_parks = mutant_flag!(service.io, position_before_park);
         for group in progress.groups.values_mut() {
-            group.is_inherited = group.is_open && !mutant!(service.io, new_leader_delivers_at_once);
+            let waits = group.is_open && !mutant!(service.io, new_leader_delivers_at_once);
+            group.inherited_at = waits.then_some(self.since);
+            group.was_active = group.cursors.iter().any(|it| it.lease.is_some());
             let leases = group.cursors.iter_mut().filter_map(|it| it.lease.as_mut());
             leases.for_each(|lease| lease.renew(self.since));
+        }
+        let waiting = progress
+            .groups
+            .iter()
+            .filter(|(id, it)| it.is_open && !service.definitions.is_deleted(**id, it.version));
+        if let groups @ 1.. = waiting.count() {
+            tracing::info!(
+                target: "sierradb_server::groups::lead",
+                bucket = self.bucket_id,
+                groups,
+                "consumer groups that were active wait one lease, because workers may still have batches; `sierradb group info` shows the wait, and `sierradb group resume` ends it"
+            );
         }
         self.state().progress = progress;
         Ok(())
@@ -188,18 +203,17 @@ impl Lead {
         Ok(change(group_state, now))
     }
 
-    /// Runs `change` on a group's cursor in one partition. If it succeeds, the cursor is marked to be persisted by the
-    /// next save.
-    pub(super) fn change_cursor<T>(
+    /// Runs `change` on the lanes of one partition. If it succeeds, they are marked to be persisted by the next save.
+    pub(super) fn change_lanes<T>(
         &self,
         service: &Groups,
         group: &Definition,
         partition: PartitionId,
-        change: impl FnOnce(&mut Cursor, Mono) -> Result<T, Refusal>,
+        change: impl FnOnce(&mut [Cursor], Mono) -> Result<T, Refusal>,
     ) -> Result<T, Fault> {
         let mut state = self.state();
         let (group_state, now) = self.group_in(&mut state, service, group)?;
-        let changed = change(cursor_of(service, group_state, partition)?, now)?;
+        let changed = change(lanes_of(service, group, group_state, partition)?, now)?;
         if !mutant!(service.io, cursor_change_not_saved) {
             state.progress.touch(group.id);
         }
@@ -225,43 +239,58 @@ impl Lead {
         let end = |it| service.database.local().watch_all().watermark(it);
         let group_state = state.progress.groups.entry(group.id).or_insert_with(|| GroupState {
             version: group.version,
+            lease_ms: group.settings().lease_ms,
             cursors: service
                 .database
                 .partitions_of(self.bucket_id)
-                .map(|it| Cursor::at(group.start(service, it).min(end(it))))
+                .flat_map(|it| {
+                    std::iter::repeat_n(group.start(service, it).min(end(it)), group.lanes())
+                })
+                .map(Cursor::at)
                 .collect(),
             ..GroupState::default()
         });
-        group_state.is_inherited &= now < self.since + group.lease();
-        group_state.cursors.iter_mut().for_each(|cursor| cursor.expire(now, group.lease()));
+        if group_state.inherited_at.is_some() && mutant!(service.io, waits_for_shortened_lease) {
+            group_state.lease_ms = group.settings().lease_ms;
+        }
+        group_state.refresh(now, group.create.lease_ms);
         service.io.recompute(|_| {
-            group_state.cursors.iter().for_each(|it| it.recompute(now, group.lease()))
+            group_state.cursors.iter().for_each(|it| it.recompute(now, group_state.lease_ms))
         });
         Ok((group_state, now))
     }
 
-    /// Durably records that this leader may have deliveries in flight for `group`, unless it has already done so.
+    /// Durably records that this leader may have deliveries in flight for `group`.
     pub(super) async fn claim(&self, service: &Groups, group: &Definition) -> Result<(), Fault> {
-        let before = {
+        let (epoch, revision) = {
             let mut state = self.state();
-            let before = (state.progress.epoch, state.paused_until);
             let (group_state, _) = self.group_in(&mut state, service, group)?;
-            if group_state.claimed == Some(before.0) {
-                return Ok(());
-            }
-            group_state.is_open |= !mutant!(service.io, handover_used_twice)
+            group_state.open(group.settings().lease_ms);
+            group_state.is_open = !mutant!(service.io, handover_used_twice)
                 || group_state.cursors.iter().all(|it| it.ended.is_none() && it.lease.is_none());
+            let revision = group_state.revision;
             state.progress.touch(group.id);
-            before
+            (state.progress.epoch, revision)
         };
-        Box::pin(self.save(service)).await?;
-        let mut state = self.state();
-        // Do not enable deliveries if a leadership handover began during the save, because the handover has cleared
-        // `is_open` again.
-        if before == (state.progress.epoch, state.paused_until) {
-            self.group_in(&mut state, service, group)?.0.claimed = Some(before.0);
-        }
-        Ok(())
+        self.save(service).await?;
+        self.with_group(service, group, |state, _| {
+            if state.revision == revision {
+                state.claimed = Some(epoch);
+            }
+        })
+    }
+
+    /// Returns the partition of each cursor of `group`.
+    pub(super) fn partitions(
+        &self,
+        service: &Groups,
+        group: &Definition,
+    ) -> impl Iterator<Item = PartitionId> {
+        let lanes = group.lanes();
+        service
+            .database
+            .partitions_of(self.bucket_id)
+            .flat_map(move |it| std::iter::repeat_n(it, lanes))
     }
 
     /// Appends all unsaved progress to the bucket's log. After an error, the changes remain marked as unsaved, and the
@@ -300,13 +329,17 @@ impl Lead {
     }
 }
 
-/// Returns the group's cursor for `partition`, which must belong to the same bucket as `group`.
-pub(super) fn cursor_of<'a>(
+/// Returns the cursors of `partition`, which must belong to the same bucket as `state`.
+pub(super) fn lanes_of<'a>(
     service: &Groups,
-    group: &'a mut GroupState,
+    group: &Definition,
+    state: &'a mut GroupState,
     partition: PartitionId,
-) -> Result<&'a mut Cursor, Refusal> {
-    let cursor =
-        group.cursors.get_mut(usize::from(partition.get() / service.database.bucket_count()));
-    cursor.ok_or_else(|| errors::internal("a group has no position in a partition"))
+) -> Result<&'a mut [Cursor], Refusal> {
+    let slot = usize::from(partition.get() / service.database.bucket_count());
+    state.cursors.chunks_exact_mut(group.lanes()).nth(slot).ok_or_else(no_cursor)
+}
+
+pub(super) fn no_cursor() -> Refusal {
+    errors::internal("a group has no position in a partition")
 }

@@ -1,10 +1,14 @@
 //! The consumer group requests that a node sends to a bucket's leader, and their results. They are encoded with
 //! postcard, which identifies variants by index, so add new variants only at the end.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use sierradb_protocol::{ErrorCode, Refusal};
 use uuid::Uuid;
+
+use crate::data::coordinator::Added;
 
 /// The id of a group and the version of its definition.
 pub(super) type GroupId = (Uuid, u64);
@@ -31,7 +35,7 @@ pub(super) enum Outcome {
     /// The encoded reply of `READ`.
     Batch(Bytes),
     Peeked(Peeked),
-    Partitions(Vec<PartitionRow>),
+    Partitions(Vec<PartitionRow>, Added<Vec<WaitRow>>),
     Parked(Vec<ParkedRow>),
 }
 
@@ -56,6 +60,13 @@ pub(super) struct PartitionRow {
     pub(super) consumer: Option<String>,
     pub(super) tries: u32,
     pub(super) parked: u64,
+}
+
+/// The wait of the partition whose `PartitionRow` has the same index.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(super) struct WaitRow {
+    pub(super) resumes_in: Duration,
+    pub(super) last_error: Option<String>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]

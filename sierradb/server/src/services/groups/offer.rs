@@ -27,9 +27,26 @@ pub(super) fn is_free(cursor: &Cursor, now: Mono) -> bool {
     cursor.lease.is_none() && !cursor.is_busy && cursor.not_before.is_none_or(|it| it <= now)
 }
 
-/// Returns whether the group has unexamined events before the partition's watermark `end`, or a parked stream to retry.
-pub(super) fn has_work(cursor: &Cursor, end: u64) -> bool {
-    cursor.position.next < end || cursor.retrying().is_some()
+/// Returns whether the lane has a parked stream to retry, or unexamined events before the watermark `end` that may be due.
+pub(super) fn has_work(service: &Groups, group: &Definition, cursor: &Cursor, end: u64) -> bool {
+    (cursor.position.next < end && delay_left(service, group, cursor).is_none())
+        || cursor.retrying().is_some()
+}
+
+/// Returns the latest append time of the events that are due, if the group has a `DELAY`.
+pub(super) fn due_ns(service: &Groups, group: &Definition) -> Option<u64> {
+    let delay_ns = group.settings().delay_ms * 1_000_000;
+    (delay_ns > 0).then(|| service.io.clock().wall_ns().saturating_sub(delay_ns))
+}
+
+/// Returns how much longer `DELAY` holds back the next event of the lane.
+pub(super) fn delay_left(
+    service: &Groups,
+    group: &Definition,
+    cursor: &Cursor,
+) -> Option<Duration> {
+    let left_ns = cursor.delayed_ns?.saturating_sub(due_ns(service, group)?);
+    (left_ns > 0).then(|| Duration::from_nanos(left_ns))
 }
 
 /// Finds a bucket led by this node that may have a batch for `consumer`, waiting up to `wait` if there is none.
@@ -90,21 +107,24 @@ fn look(
 ) -> Result<(), Fault> {
     let feed = service.database.local().watch_all();
     lead.with_group(service, group, |state, now| {
-        if state.is_inherited {
-            awaited.deadline = awaited.deadline.min(lead.since + group.lease());
+        if group.settings().is_paused {
             return;
         }
-        for (partition, cursor) in
-            service.database.partitions_of(lead.bucket_id).zip(&state.cursors)
-        {
+        if let Some(until) = state.waits_until() {
+            awaited.deadline = awaited.deadline.min(until);
+            return;
+        }
+        for (partition, cursor) in lead.partitions(service, group).zip(&state.cursors) {
             if let Some(lease) = &cursor.lease {
-                awaited.deadline = awaited.deadline.min(lease.deadline(group.lease()));
+                awaited.deadline = awaited.deadline.min(lease.deadline());
                 peeked.own = peeked.own.or((lease.consumer == consumer).then_some(lead.bucket_id));
             } else if !is_free(cursor, now) {
                 let again = cursor.not_before.filter(|it| *it > now);
                 awaited.deadline = awaited.deadline.min(again.unwrap_or(awaited.deadline));
-            } else if has_work(cursor, feed.watermark(partition)) {
+            } else if has_work(service, group, cursor, feed.watermark(partition)) {
                 peeked.free.get_or_insert(lead.bucket_id);
+            } else if let Some(left) = delay_left(service, group, cursor) {
+                awaited.deadline = awaited.deadline.min(now + left);
             } else {
                 awaited.ends.push((partition, cursor.position.next));
             }

@@ -18,33 +18,13 @@ use serde_json::value::RawValue;
 use sierradb_io::MutantFlag;
 use uuid::Uuid;
 
-use super::cursor::{Cursor, Park};
+use super::cursor::Park;
+use super::state::GroupState;
 
 /// The event name of the log records (notes) that store group progress.
 pub(super) const NOTE_NAME: &str = "progress";
 
-/// The state of one group in one bucket.
-#[derive(Debug, Default, Serialize, Deserialize)]
-pub(super) struct GroupState {
-    /// The version of the group's definition.
-    pub(super) version: u64,
-    /// Whether workers may have leases that are missing from the saved `cursors`.
-    pub(super) is_open: bool,
-    /// One cursor per partition of the bucket, in ascending order.
-    pub(super) cursors: Vec<Cursor>,
-    /// The value of `Progress::epoch` when this leader durably saved `is_open` as true. The leader may deliver batches
-    /// to the group only while that epoch is current.
-    #[serde(skip)]
-    pub(super) claimed: Option<u64>,
-    /// Whether leases granted by an earlier leader may still be active, because that leader did not clear `is_open`.
-    #[serde(skip)]
-    pub(super) is_inherited: bool,
-    /// The index in `cursors` at which the next round-robin search for a batch begins.
-    #[serde(skip)]
-    pub(super) turn: usize,
-}
-
-/// Identifies a saved item: the group id and, if the item is a parked stream, the index of its partition's cursor and
+/// Identifies a saved item: the group id and, if the item is a parked stream, the index of its lane's cursor and
 /// its stream id.
 type Key = (Uuid, Option<(usize, String)>);
 
@@ -243,12 +223,13 @@ impl Progress {
 
     /// Returns the item to save for a key, or `None` if its group was deleted.
     fn item(&self, (id, park): Key) -> Option<Item> {
-        let GroupState { version, is_open, cursors, .. } = self.groups.get(&id)?;
+        let GroupState { version, is_open, lease_ms, cursors, .. } = self.groups.get(&id)?;
         let Some((nth, stream)) = park else {
             let cursors = cursors.iter().map(|it| it.saved(!is_open)).collect();
             let saved = GroupState {
                 version: *version,
                 is_open: *is_open,
+                lease_ms: *lease_ms,
                 cursors,
                 ..GroupState::default()
             };

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::future::try_join_all;
 use futures_util::stream::FuturesUnordered;
-use sierradb_io::{Mono, NodeId, site};
+use sierradb_io::{Mono, NodeId, Shutdown, mutant, site};
 use sierradb_net::Dialect;
 use sierradb_protocol::command::{AnyCommand, EGroup, GroupRead};
 use sierradb_protocol::reply::{GroupInfo, GroupPartition, ParkedStream};
@@ -25,6 +25,8 @@ use crate::data::coordinator::{self, Destination, Failure, RetryPolicy};
 /// events but yielded no batch.
 const OFFERS_PER_PAUSE: u32 = 64;
 const RETRY: RetryPolicy = RetryPolicy { pause: GROUP_LEADER_WAIT, tries_at_shutdown: true };
+/// The error of a leader that cannot parse a request. Nodes of other releases recognise it by this text.
+const NOT_UNDERSTOOD: &str = "the leader does not understand this request";
 
 /// Routes one client's requests for one group to the bucket leaders.
 #[derive(Clone, Copy)]
@@ -43,7 +45,7 @@ enum Offer {
 }
 
 impl Route<'_> {
-    /// Runs `ACK`, `RELEASE` or `PARK`.
+    /// Runs `ACK`, `RELEASE`, `PARK` or `FAIL`.
     pub(crate) async fn finish(
         self,
         partition: PartitionId,
@@ -65,6 +67,14 @@ impl Route<'_> {
         Ok(outcomes.iter().map(|it| if let Outcome::Number(count) = it { *count } else { 0 }).sum())
     }
 
+    pub(crate) async fn resume(self) -> Result<(), Refusal> {
+        let group = self.group.create.group.clone();
+        if self.group.settings().is_paused {
+            return Err(Refusal::GroupPaused { group });
+        }
+        self.in_all_buckets(&EGroup::Resume(group)).await.map(drop)
+    }
+
     /// Runs `EGROUP WAIT`, and returns whether the group processed the event at `sequence` within the timeout.
     pub(crate) async fn wait(
         self,
@@ -76,8 +86,7 @@ impl Route<'_> {
         let (began, _blocked) = (clock.now(), self.service.metrics.block());
         let left = || Duration::from_millis(timeout_ms).saturating_sub(clock.now().since(began));
         loop {
-            let timeout_ms =
-                u64::try_from(left().as_micros().div_ceil(1_000)).unwrap_or(timeout_ms);
+            let timeout_ms = whole_ms(left());
             let group = self.group.create.group.clone();
             match self
                 .in_bucket(bucket_id, &EGroup::Wait { group, partition, sequence, timeout_ms })
@@ -95,17 +104,23 @@ impl Route<'_> {
     pub(crate) async fn info(self) -> Result<GroupInfo, Refusal> {
         let (create, mut info) = (&self.group.create, GroupInfo::default());
         for outcome in self.in_all_buckets(&EGroup::Info(create.group.clone())).await? {
-            let Outcome::Partitions(rows) = outcome else { return Err(unexpected()) };
+            let Outcome::Partitions(rows, waits) = outcome else { return Err(unexpected()) };
+            let mut waits = waits.0.into_iter().flatten();
             for PartitionRow { partition, next, lag, consumer, tries, parked } in rows {
                 let mut row = GroupPartition::new(PartitionId::new(partition), next, lag);
                 (row.consumer, row.tries, row.parked) = (consumer, tries, parked);
+                let wait = waits.next().unwrap_or_default();
+                (row.resumes_in_ms, row.last_error) = (whole_ms(wait.resumes_in), wait.last_error);
                 info.partitions.push(row);
             }
         }
         info.partitions.sort_by_key(|it| it.partition);
         (info.name, info.id, info.filter) =
             (create.group.to_string(), self.group.id, create.filter_args());
-        (info.lease_ms, info.max_tries) = (create.lease_ms, create.tries.map(u32::from));
+        let settings = self.group.settings();
+        (info.lease_ms, info.max_tries) = (settings.lease_ms, settings.tries.map(u32::from));
+        (info.delay_ms, info.revisit_ms) = (settings.delay_ms, settings.revisit_ms);
+        (info.lanes, info.is_paused) = (create.lanes, settings.is_paused);
         Ok(info)
     }
 
@@ -127,26 +142,32 @@ impl Route<'_> {
         Ok(streams)
     }
 
-    /// Runs `READ`, which arrived at `received`, and returns the encoded batch.
+    /// Runs `READ`, which arrived at `received`, and returns the encoded batch. A read that has begun to wait returns
+    /// `None` once its client has `closed`, because nobody would handle the batch.
     pub(crate) async fn read(
         self,
         read: &GroupRead,
         received: Mono,
+        closed: &Shutdown,
     ) -> Result<Option<Bytes>, Refusal> {
         let (service, command) = (self.service, EGroup::Read(read.clone()));
         let (io, _blocked) = (&service.io, read.block_ms.map(|_| service.metrics.block()));
         let left = || time_left(io, read.block_ms, received).unwrap_or_default();
         let search_end = io.clock().now() + Duration::from_millis(SEARCH_TIME_MS);
-        let (mut wait, mut offers) = (Duration::ZERO, 0_u32);
+        let (mut wait, mut offers, mut has_waited) = (Duration::ZERO, 0_u32, false);
         loop {
-            let offer =
-                service.coordinator.stopping.run_until_cancelled(self.offer(read, wait)).await;
+            has_waited |= !wait.is_zero() && !mutant!(io, closed_reader_takes_batch);
+            let offer = tokio::select! {
+                biased; // a closed client must not take a batch that is ready too
+                () = closed.cancelled(), if has_waited => None,
+                offer = service.coordinator.stopping.run_until_cancelled(self.offer(read, wait)) => offer,
+            };
             let Some(offer) = offer.transpose()? else { return Ok(None) };
             let is_complete = match offer {
                 Offer::Batch(node, bucket_id) => match self.on(node, bucket_id, &command).await {
                     Ok(Outcome::Batch(reply)) => return Ok(Some(reply)),
                     Ok(_) | Err(Fault::NotLeader) => None,
-                    Err(fault) => return Err(self.refusal(fault).await),
+                    Err(fault) => return Err(fault.into_refusal(self.group)),
                 },
                 Offer::Nothing => Some(true),
                 Offer::Incomplete => Some(false),
@@ -180,7 +201,7 @@ impl Route<'_> {
             let Some(peer) = node else {
                 return (node, offer::peek(service, group, consumer, wait).await);
             };
-            let wait_ms = u64::try_from(wait.as_micros().div_ceil(1_000)).unwrap_or(0);
+            let wait_ms = whole_ms(wait);
             let request =
                 Request::Peek { group: self.id(), consumer: consumer.to_owned(), wait_ms };
             match ask(service, peer, &request).await {
@@ -202,7 +223,7 @@ impl Route<'_> {
         let turn = service.turn.fetch_add(1, Ordering::Relaxed);
         match (free.get(offer::spread(turn, free.len())), fault) {
             (Some((node, bucket_id)), _) => Ok(Offer::Batch(*node, *bucket_id)),
-            (None, Some(fault)) => Err(self.refusal(fault).await),
+            (None, Some(fault)) => Err(fault.into_refusal(self.group)),
             (None, None) if buckets < service.database.bucket_count().into() => {
                 Ok(Offer::Incomplete)
             }
@@ -232,7 +253,7 @@ impl Route<'_> {
             match self.on(leader, bucket_id, command).await {
                 Ok(outcome) => Ok(outcome),
                 Err(Fault::NotLeader) => Err(Failure::NoLeader),
-                Err(fault) => Err(Failure::Final(self.refusal(fault).await)),
+                Err(fault) => Err(Failure::Final(fault.into_refusal(self.group))),
             }
         };
         self.service.coordinator.on_leader(bucket_id, RETRY, attempt).await
@@ -249,22 +270,23 @@ impl Route<'_> {
         };
         let args = AnyCommand::from(command.clone()).to_args();
         let is_resp3 = self.dialect == Dialect::Resp3;
-        ask(self.service, peer, &Request::Run { group: self.id(), bucket_id, args, is_resp3 }).await
-    }
-
-    async fn refusal(self, fault: Fault) -> Refusal {
-        if matches!(fault, Fault::Deleted) {
-            // Refresh the cached definitions, so that the next request finds the group if it was recreated. Ignore a
-            // failure, because the background task refreshes again.
-            Box::pin(self.service.definitions.refresh(self.service)).await.ok();
+        let request = Request::Run { group: self.id(), bucket_id, args, is_resp3 };
+        match ask(self.service, peer, &request).await {
+            Err(Fault::Refused(_, text)) if text.contains(NOT_UNDERSTOOD) => {
+                Err(Refusal::OldGroupLeader { bucket: bucket_id }.into())
+            }
+            outcome => outcome,
         }
-        fault.into_refusal(self.group)
     }
 }
 
 /// Asks the connected nodes to refresh their group definitions, and waits at most `GROUP_TICK` for their replies.
-pub(crate) async fn announce(service: &Groups) {
+pub(super) async fn announce(service: &Groups) {
     service.coordinator.announce(coordinator::GROUPS, &Request::Refresh, GROUP_TICK).await;
+}
+
+fn whole_ms(duration: Duration) -> u64 {
+    u64::try_from(duration.as_micros().div_ceil(1_000)).unwrap_or(u64::MAX)
 }
 
 fn unexpected() -> Refusal {
@@ -293,7 +315,7 @@ async fn run_encoded(service: &Groups, request: &[u8]) -> Result<Outcome, Fault>
         }
         Request::Run { group, bucket_id, args, is_resp3 } => {
             let Ok(AnyCommand::EGroup(command)) = AnyCommand::from_args(&args) else {
-                return Err(errors::internal("the leader does not understand this request").into());
+                return Err(errors::internal(NOT_UNDERSTOOD).into());
             };
             let dialect = if is_resp3 { Dialect::Resp3 } else { Dialect::Resp2 };
             serve::run(service, &*find(group).await?, bucket_id, &command, dialect).await

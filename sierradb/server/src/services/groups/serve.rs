@@ -2,20 +2,22 @@
 
 use std::time::Duration;
 
-use sierradb::{EventRecord, EventRef, EventVisitor, ReadRange, Search, Subject};
+use sierradb::{EventRecord, ReadRange, Subject};
 use sierradb_io::mutant;
 use sierradb_net::Dialect;
 use sierradb_protocol::command::{EGroup, RetryStream};
-use sierradb_protocol::{Delivery, PartitionId, Refusal};
+use sierradb_protocol::{PartitionId, Refusal};
 
 use super::Groups;
-use super::cursor::{Batch, Cursor};
+use super::cursor::{Cursor, Park};
 use super::definitions::Definition;
 use super::deliver::{self, stream_of};
-use super::lead::{Lead, cursor_of};
-use super::message::{Fault, Outcome, ParkedRow, PartitionRow};
+use super::lead::{Lead, lanes_of};
+use super::message::{Fault, Outcome, ParkedRow, PartitionRow, WaitRow};
+use super::offer::delay_left;
 use crate::base::errors;
-use crate::base::limits::{GROUP_TICK, PARK_REASON_MAX_BYTES, PARKED_LISTED_MAX, PARKED_MAX};
+use crate::base::limits::{GROUP_TICK, PARKED_LISTED_MAX};
+use crate::data::coordinator::Added;
 
 /// Runs `command` in one bucket. If the command names a partition, that partition must belong to the bucket.
 pub(super) async fn run(
@@ -35,6 +37,10 @@ pub(super) async fn run(
         EGroup::Park { delivery, sequence, reason, .. } => {
             Box::pin(here.park(*delivery, *sequence, reason)).await
         }
+        EGroup::Fail { delivery, sequence, delay_ms, reason, .. } => {
+            Box::pin(here.fail(*delivery, *sequence, *delay_ms, reason.as_deref())).await
+        }
+        EGroup::Resume(_) => here.resume(),
         EGroup::Retry { stream, .. } => Box::pin(here.retry(stream.as_ref())).await,
         EGroup::Wait { partition, sequence, timeout_ms, .. } => {
             Box::pin(here.wait(*partition, *sequence, Duration::from_millis(*timeout_ms))).await
@@ -42,7 +48,8 @@ pub(super) async fn run(
         EGroup::Info(_) => {
             // Confirm first, because followers can serve events that this node is still writing to its disk.
             lead.confirm(service).await?;
-            return partition_rows(service, &lead, group).map(Outcome::Partitions);
+            let rows = partition_rows(service, &lead, group)?;
+            return Ok(Outcome::Partitions(rows, Added(Some(here.waits()?))));
         }
         EGroup::Parked(_) => here.parked(),
         _ => Err(errors::internal("this request does not run on a leader").into()),
@@ -61,65 +68,61 @@ pub(super) fn partition_rows(
     group: &Definition,
 ) -> Result<Vec<PartitionRow>, Fault> {
     let feed = service.database.local().watch_all();
-    let row = |(partition, cursor): (PartitionId, &Cursor)| PartitionRow {
-        partition: partition.get(),
-        next: cursor.position.next,
-        lag: feed.watermark(partition).saturating_sub(cursor.position.next),
-        consumer: cursor.lease.as_ref().map(|it| it.consumer.clone()),
-        tries: cursor.position.failures,
-        parked: cursor.parks.len() as u64,
+    let row = |(partition, lanes): (PartitionId, &[Cursor])| {
+        let next = lanes.iter().map(|it| it.position.next).min().unwrap_or(0);
+        PartitionRow {
+            partition: partition.get(),
+            next,
+            lag: feed.watermark(partition).saturating_sub(next),
+            consumer: lanes.iter().find_map(|it| Some(it.lease.as_ref()?.consumer.clone())),
+            tries: lanes.iter().map(|it| it.position.failures).max().unwrap_or(0),
+            parked: lanes.iter().map(|it| it.parks.len() as u64).sum(),
+        }
     };
     lead.with_group(service, group, |it, _| {
-        service.database.partitions_of(lead.bucket_id).zip(&it.cursors).map(row).collect()
+        service
+            .database
+            .partitions_of(lead.bucket_id)
+            .zip(it.cursors.chunks(group.lanes()))
+            .map(row)
+            .collect()
     })
 }
 
 #[derive(Clone, Copy)]
-struct Leader<'a> {
-    service: &'a Groups,
-    lead: &'a Lead,
-    group: &'a Definition,
+pub(super) struct Leader<'a> {
+    pub(super) service: &'a Groups,
+    pub(super) lead: &'a Lead,
+    pub(super) group: &'a Definition,
 }
 
 impl Leader<'_> {
-    /// Returns the batch of `delivery`, or `DeliveryExpired` if the delivery no longer has the partition's lease.
-    fn batch_of(self, cursor: &Cursor, delivery: Delivery) -> Result<Batch, Refusal> {
-        let is_it =
-            |number| number == delivery.number || mutant!(self.service.io, old_delivery_accepted);
-        let lease = cursor.lease.as_ref().filter(|it| is_it(it.number));
-        let Delivery { partition, number } = delivery;
-        lease
-            .map(|it| it.batch.clone())
-            .ok_or(Refusal::DeliveryExpired { partition, delivery: number })
-    }
-
-    fn acknowledge(
-        self,
-        delivery: Delivery,
-        next: u64,
-        is_release: bool,
-    ) -> Result<Outcome, Fault> {
-        self.lead.change_cursor(self.service, self.group, delivery.partition, |cursor, now| {
-            if cursor.ended.is_some_and(|(number, done)| number == delivery.number && next <= done)
-            {
-                return Ok(Outcome::Done);
-            }
-            let batch = self.batch_of(cursor, delivery)?;
-            if next > batch.end {
-                return Err(Refusal::BeyondBatch { next, end: batch.end });
-            }
-            cursor.advance(&batch, next);
-            if is_release || next == batch.end {
-                (cursor.lease, cursor.ended) = (None, Some((delivery.number, next)));
-            } else if let Some(lease) = &mut cursor.lease {
-                lease.renew(now);
-            }
-            Ok(Outcome::Done)
+    /// Returns the longest wait in each partition.
+    fn waits(self) -> Result<Vec<WaitRow>, Fault> {
+        self.lead.with_group(self.service, self.group, |state, now| {
+            let left = |cursor: &Cursor| {
+                let until = cursor.not_before.max(state.waits_until());
+                until.map(|it| it.since(now)).max(delay_left(self.service, self.group, cursor))
+            };
+            let row = |lanes: &[Cursor]| WaitRow {
+                resumes_in: lanes.iter().filter_map(left).max().unwrap_or_default(),
+                last_error: lanes.iter().find_map(|it| it.last_error.clone()),
+            };
+            state.cursors.chunks(self.group.lanes()).map(row).collect()
         })
     }
 
+    fn resume(self) -> Result<Outcome, Fault> {
+        self.lead.with_group(self.service, self.group, |state, _| {
+            state.inherited_at = None;
+            state.cursors.iter_mut().for_each(|it| it.not_before = None);
+        })?;
+        self.group.changed.notify_waiters();
+        Ok(Outcome::Done)
+    }
+
     /// Returns the event at `sequence`, if it exists and matches the group's filter.
-    async fn event_at(
+    pub(super) async fn event_at(
         self,
         partition: PartitionId,
         sequence: u64,
@@ -127,64 +130,6 @@ impl Leader<'_> {
         let range = ReadRange { end: sequence, ..ReadRange::from(sequence, 1) };
         let found = self.service.database.search(partition, &self.group.search, range).await;
         Ok(found.map_err(errors::of_read)?.events.pop())
-    }
-
-    /// Like `event_at`, but also returns a trimmed or erased event, because a worker may have received the event before
-    /// its removal.
-    async fn delivered_at(
-        self,
-        partition: PartitionId,
-        sequence: u64,
-    ) -> Result<Option<EventRecord>, Fault> {
-        let database = &self.service.database;
-        let event = self.event_at(partition, sequence).await?;
-        if event.is_some() || !database.may_have_removals() {
-            return Ok(event);
-        }
-        let range = ReadRange { end: sequence, ..ReadRange::from(sequence, 1) };
-        let mut found = Removed { search: &self.group.search, event: None };
-        database
-            .visit_with_trimmed(partition, &Subject::Partition, range, &mut found)
-            .await
-            .map_err(errors::of_read)?;
-        Ok(found.event)
-    }
-
-    async fn park(
-        self,
-        delivery: Delivery,
-        sequence: u64,
-        reason: &[u8],
-    ) -> Result<Outcome, Fault> {
-        let Delivery { partition, number } = delivery;
-        let event = self.delivered_at(partition, sequence).await?;
-        let mut reason =
-            String::from_utf8_lossy(reason.get(..PARK_REASON_MAX_BYTES).unwrap_or(reason))
-                .into_owned();
-        reason.truncate(reason.floor_char_boundary(PARK_REASON_MAX_BYTES));
-        self.lead.change_cursor(self.service, self.group, partition, |cursor, _| {
-            let park = event.as_ref().and_then(|it| cursor.parks.get(stream_of(it)));
-            let is_parked = park.is_some();
-            if cursor.ended == Some((number, sequence))
-                && park.is_some_and(|it| it.position.next == sequence)
-            {
-                return Ok(()); // the first attempt may not have been saved
-            }
-            let batch = self.batch_of(cursor, delivery)?;
-            let unacknowledged = cursor.track(batch.stream()).next..batch.end;
-            let is_on_track =
-                |it: &&EventRecord| batch.stream().map_or(!is_parked, |own| own == stream_of(it));
-            let event =
-                event.as_ref().filter(is_on_track).filter(|_| unacknowledged.contains(&sequence));
-            let event = event.ok_or(Refusal::NotInBatch { sequence })?;
-            if !is_parked && cursor.parks.len() >= PARKED_MAX {
-                return Err(Refusal::TooManyParked { partition, limit: PARKED_MAX });
-            }
-            cursor.park(&batch, stream_of(event), event.stream_version, sequence, reason);
-            (cursor.lease, cursor.ended) = (None, Some((number, sequence)));
-            Ok(())
-        })?;
-        self.lead.save(self.service).await.map(|()| Outcome::Done)
     }
 
     async fn retry(self, stream: Option<&RetryStream>) -> Result<Outcome, Fault> {
@@ -201,11 +146,13 @@ impl Leader<'_> {
     }
 
     fn retry_partition(self, partition: PartitionId) -> Result<u64, Fault> {
-        self.lead.change_cursor(self.service, self.group, partition, |cursor, _| {
-            for stream in cursor.parks.keys().cloned().collect::<Vec<_>>() {
-                cursor.park_mut(&stream).into_iter().for_each(|park| park.is_retrying = true);
+        self.lead.change_lanes(self.service, self.group, partition, |lanes, _| {
+            for cursor in &mut *lanes {
+                for stream in cursor.parks.keys().cloned().collect::<Vec<_>>() {
+                    cursor.park_mut(&stream).into_iter().for_each(Park::retry);
+                }
             }
-            Ok(cursor.parks.len() as u64)
+            Ok(lanes.iter().map(|it| it.parks.len() as u64).sum())
         })
     }
 
@@ -224,8 +171,10 @@ impl Leader<'_> {
                 .map_err(errors::of_read)?;
             skipped = events.pop();
         }
-        self.lead.change_cursor(self.service, self.group, *partition, |cursor, _| {
-            let Some(park) = cursor.park_mut(stream_id.as_str()) else { return Ok(false) };
+        self.lead.change_lanes(self.service, self.group, *partition, |lanes, _| {
+            let Some(park) = lanes.iter_mut().find_map(|it| it.park_mut(stream_id.as_str())) else {
+                return Ok(false);
+            };
             // Skip the lower bound check if the stream is already being retried. The client may have resent this
             // `EGROUP RETRY`, and delivery may have moved past its `FROM` version since the first attempt.
             let first = if park.is_retrying { 0 } else { park.version };
@@ -236,7 +185,7 @@ impl Leader<'_> {
                 park.version = skipped.stream_version + 1;
                 park.position.advance(skipped.partition_sequence + 1);
             }
-            park.is_retrying = true;
+            park.retry();
             Ok(true)
         })
     }
@@ -258,11 +207,18 @@ impl Leader<'_> {
                 event = Some(self.event_at(partition, sequence).await?);
             }
             let verdict = lead.with_group(service, group, |state, _| {
-                let cursor = cursor_of(service, state, partition).ok()?;
-                let park = event.as_ref()?.as_ref().and_then(|it| cursor.parks.get(stream_of(it)));
+                let lanes = &*lanes_of(service, group, state, partition).ok()?;
+                let park_of = |stream| lanes.iter().find_map(|it| it.parks.get(stream));
+                let park = event.as_ref()?.as_ref().map(stream_of).and_then(park_of);
+                let checked =
+                    if mutant!(service.io, wait_checks_one_lane) { 1 } else { lanes.len() };
                 match park.filter(|it| it.position.next <= sequence) {
                     Some(park) => (!park.is_retrying).then_some(0),
-                    None => (sequence < cursor.position.next).then_some(1),
+                    None => lanes
+                        .iter()
+                        .take(checked)
+                        .all(|it| sequence < it.position.next)
+                        .then_some(1),
                 }
             })?;
             if let Some(verdict) = verdict {
@@ -278,8 +234,7 @@ impl Leader<'_> {
 
     fn parked(self) -> Result<Outcome, Fault> {
         self.lead.with_group(self.service, self.group, |state, _| {
-            let cursors =
-                self.service.database.partitions_of(self.lead.bucket_id).zip(&state.cursors);
+            let cursors = self.lead.partitions(self.service, self.group).zip(&state.cursors);
             let rows = cursors.flat_map(|(partition, cursor)| {
                 cursor.parks.iter().map(move |(stream, park)| ParkedRow {
                     partition: partition.get(),
@@ -292,20 +247,5 @@ impl Leader<'_> {
             });
             Outcome::Parked(rows.take(PARKED_LISTED_MAX).collect())
         })
-    }
-}
-
-/// A visitor that keeps an event if it matches the filter, or if it is erased and so may have matched earlier.
-struct Removed<'a> {
-    search: &'a Search,
-    event: Option<EventRecord>,
-}
-
-impl EventVisitor for Removed<'_> {
-    fn expect(&mut self, _events: usize) {}
-
-    fn event(&mut self, event: &EventRef<'_>) {
-        self.event =
-            (event.is_erased() || self.search.matches(event)).then(|| self.search.record(event));
     }
 }

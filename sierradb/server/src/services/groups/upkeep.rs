@@ -1,14 +1,17 @@
 //! The background tasks of consumer groups, their handover before a planned leader change, and their backlog metrics.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::future::join_all;
 use sierradb::Feature;
-use sierradb_io::{Fut, Mono, TaskName, site};
+use sierradb_io::{Fut, Mono, TaskName, mutant, site};
 use sierradb_protocol::GroupName;
 
 use super::lead::{Lead, LeadState};
-use super::{Groups, serve};
+use super::progress::Progress;
+use super::state::GroupState;
+use super::{Definition, Groups, serve};
 use crate::base::limits::{GROUP_SAVE_INTERVAL, GROUP_TICK, GROUP_TRANSFER_PAUSE};
 
 /// A group's lag and parked stream count in the buckets that this node leads.
@@ -65,10 +68,14 @@ async fn keep_bucket(service: &Groups, bucket_id: u16) {
     loop {
         if let Some(lead) = service.lead(bucket_id) {
             let mut kept = lead.load(service).await;
+            if service.database.has_feature(Feature::GroupSettings) {
+                revisit(service, &lead);
+            }
             if kept.is_ok() && service.io.clock().now() >= save_at {
                 save_at = service.io.clock().now() + GROUP_SAVE_INTERVAL;
                 let is_deleted = |id, version| service.definitions.is_deleted(id, version);
                 lead.state().progress.groups.retain(|id, it| !is_deleted(*id, it.version));
+                relax(service, &lead);
                 kept = lead.save(service).await;
             }
             if let Err(fault) = kept {
@@ -82,6 +89,47 @@ async fn keep_bucket(service: &Groups, bucket_id: u16) {
         }
         service.io.sleep(GROUP_TICK).await;
     }
+}
+
+/// Calls `change` for each group that has state, and marks the group for saving if it returns true.
+fn change_each(
+    service: &Groups,
+    progress: &mut Progress,
+    change: impl Fn(&Definition, &mut GroupState, Mono) -> bool,
+) {
+    let now = service.io.clock().now();
+    for group in service.definitions.all() {
+        if progress.groups.get_mut(&group.id).is_some_and(|state| change(&group, state, now)) {
+            progress.touch(group.id);
+        }
+    }
+}
+
+/// Retries the parked streams whose `REVISIT` is due.
+fn revisit(service: &Groups, lead: &Lead) {
+    change_each(service, &mut lead.state().progress, |group, state, now| {
+        let Some(pause) = group.settings().revisit_ms.map(Duration::from_millis) else {
+            return false;
+        };
+        let mut is_due = false;
+        state.cursors.iter_mut().for_each(|it| is_due |= it.revisit(now, pause));
+        if is_due {
+            group.changed.notify_waiters();
+        }
+        is_due
+    });
+}
+
+/// Closes idle groups, so that they need not wait after a crash.
+fn relax(service: &Groups, lead: &Lead) {
+    change_each(service, &mut lead.state().progress, |group, state, now| {
+        state.refresh(now, group.create.lease_ms);
+        let (claimed, has_changed) = (state.claimed, state.relax(group.settings().lease_ms));
+        if mutant!(service.io, claim_survives_close) {
+            state.claimed = claimed;
+        }
+        has_changed
+    });
 }
 
 /// Stops serving consumer group requests, and saves the groups' positions and active leases for the next leader.
@@ -101,18 +149,11 @@ pub(crate) async fn stop(service: &Groups) {
 /// Prepares a leader handover by marking the active leases for saving. Pauses delivery until the time `until` if there
 /// is unsaved state or the server is stopping. Returns whether there is unsaved state.
 fn close(service: &Groups, lead: &Lead, until: Mono) -> bool {
-    let groups = service.definitions.all();
     let LeadState { progress, paused_until } = &mut *lead.state();
-    let now = service.io.clock().now();
-    for group in groups {
-        let Some(state) = progress.groups.get_mut(&group.id) else { continue };
-        // Leave `is_open` set while leases from an earlier leader may be active. This node cannot save leases that it
-        // does not know, so the flag must make the next leader wait for them to expire.
-        if state.is_open && !(state.is_inherited && now < lead.since + group.lease()) {
-            (state.is_open, state.is_inherited, state.claimed) = (false, false, None);
-            progress.touch(group.id);
-        }
-    }
+    change_each(service, progress, |group, state, now| {
+        state.refresh(now, group.create.lease_ms);
+        state.close()
+    });
     let is_needed = progress.has_unsaved();
     if is_needed || until == Mono(u64::MAX) {
         *paused_until = (*paused_until).max(Some(until));

@@ -131,7 +131,7 @@ impl Queue {
     }
 
     fn rank(&self, login: &Login) -> Rank {
-        let mut rank = Rank { is_closed: login.client.has_closed(), ..Rank::default() };
+        let mut rank = Rank { is_closed: login.client.closed.is_cancelled(), ..Rank::default() };
         if rank.is_closed {
             return rank; // skip the counting, because closed logins are re-ranked often
         }
@@ -246,7 +246,7 @@ mod tests {
     #[test]
     fn hasher_delays_half_closed_clients_after_a_failed_login_and_skips_disconnected_clients() {
         let (mut scene, ann) = (Scene::default(), user("ann"));
-        (0..60).for_each(|nth| scene.push(&ann, 1, &format!("closed {nth}")).set_closed());
+        (0..60).for_each(|nth| scene.push(&ann, 1, &format!("closed {nth}")).closed.cancel());
         scene.push(&ann, 1, "open");
         assert_eq!(scene.hashed(Mono(0)), ["open"]);
         assert_eq!(scene.hashed(Mono(0) + CLOSED_LOGIN_PAUSE).len(), 1);

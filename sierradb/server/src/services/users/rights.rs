@@ -62,11 +62,7 @@ pub(crate) fn judge(io: &Io, user: &User, command: &AnyCommand) -> Result<(), Re
 
 /// Checks that `user` has permission for the command `entry`, without checking access to any streams.
 pub(crate) fn judge_name(user: &User, entry: Entry) -> Result<(), Refusal> {
-    // `EWRITTEN` returns what a retry of the write would return, so permission for `EWRITE` includes it.
-    let is_implied = || {
-        entry.spec.name == "EWRITTEN" && Entry::find(b"ewrite").is_some_and(|it| user.may_run(it))
-    };
-    match entry.spec.runs_before_login() || user.may_run(entry) || is_implied() {
+    match entry.spec.runs_before_login() || user.may_run(entry) {
         true => Ok(()),
         false => Err(command_denied(user, entry)),
     }

@@ -248,14 +248,14 @@ impl User {
     fn add_commands(&mut self, rule: &[u8]) -> Result<(), RuleError> {
         let rule = String::from_utf8_lossy(rule).to_ascii_lowercase();
         apply_command_rule(&mut self.commands, &rule)?;
-        let revocation = rule.strip_prefix("+@").map(|category| format!("-@{category}"));
+        let revocation = rule.strip_prefix('+').map(|target| format!("-{target}"));
         let undoes_revocation = revocation.is_some_and(|it| self.command_rules.contains(&it));
         // This rule supersedes earlier rules with the same target.
         let target = rule.get(1..);
         self.command_rules.retain(|earlier| target != Some("@all") && earlier.get(1..) != target);
         self.command_rules.push(rule);
         if undoes_revocation {
-            // `-@category` can revoke more than `+@category` grants, so recompute the allowed commands from the
+            // `-name` can revoke more than `+name` grants, so recompute the allowed commands from the
             // remaining rules.
             self.commands.clear();
             self.command_rules
@@ -439,9 +439,12 @@ fn apply_command_rule(
         Some("all") => Some(Entry::all().collect()),
         Some(name) => find_category(name)
             .map(|entries| entries.filter(|it| !grants || it.is_granted_by(name)).collect()),
-        None => Entry::find(target.as_bytes()).map(|it| it.subcommands().chain([it]).collect()),
+        None => Entry::find(target.as_bytes()).map(|it| {
+            it.subcommands().filter(|it| !grants || it.is_granted_by_parent()).chain([it]).collect()
+        }),
     };
-    for entry in meant.ok_or_else(|| RuleError::Command(Quoted::new(target.as_bytes())))? {
+    let meant = meant.ok_or_else(|| RuleError::Command(Quoted::new(target.as_bytes())))?;
+    for entry in meant.into_iter().flat_map(|it| it.companion().into_iter().chain([it])) {
         match grants {
             true => commands.insert(key(entry)),
             false => commands.remove(&key(entry)),

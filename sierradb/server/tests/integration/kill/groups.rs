@@ -55,3 +55,25 @@ fn group_leases_survive_graceful_shutdown_and_parked_streams_survive_a_crash() {
         assert_eq!(call(unit, "EGROUP LIST"), Reply::List(vec![Reply::Text(b"slow".into())]));
     }
 }
+
+#[test]
+fn after_a_crash_only_a_group_with_a_recent_delivery_waits_until_it_is_resumed() {
+    let mut unit = Unit::new(&[], &[]).started();
+    call(&unit, "EAPPEND s E");
+    call(&unit, "EGROUP CREATE idle FROM 0 LEASE 3600000");
+    call(&unit, "EGROUP CREATE busy FROM 0 LEASE 3600000");
+    end(&unit, "ACK", "idle", &read(&unit, "idle w"), "1");
+    read(&unit, "busy w");
+    call(&unit, "EGROUP UPDATE busy LEASE 100");
+    std::thread::sleep(std::time::Duration::from_secs(15));
+    unit.kill().start().logs(READY);
+
+    call(&unit, "EAPPEND s E");
+    assert_eq!(call(&unit, "EGROUP READ idle other").list("events").len(), 1);
+    assert!(!matches!(call(&unit, "EGROUP READ busy other BLOCK 300"), Reply::Map(_)));
+    let info = call(&unit, "EGROUP INFO busy");
+    assert!(info.list("partitions").iter().any(|it| it.number("resumes_in") > 3_000_000));
+    unit.logs("sierradb group resume");
+    call(&unit, "EGROUP RESUME busy");
+    assert_eq!(call(&unit, "EGROUP READ busy other").list("events").len(), 2);
+}

@@ -96,3 +96,29 @@ fn group_retry_requires_the_partition_flag_only_if_the_stream_id_is_ambiguous() 
     assert_eq!(lines(&server, "retry g"), ["retrying 3 parked streams"]);
     assert_eq!(retrying(), 3);
 }
+
+#[test]
+fn the_tool_changes_a_group_and_shows_why_it_waits() {
+    let (server, mut client) = connected();
+    client.ok("EGROUP CREATE g FROM 0 TRIES 3");
+    client.store("EAPPEND a E");
+    let delivery = read(&mut client).delivery;
+    client
+        .ok(&format!("EGROUP FAIL g {} {} * 600000 down\x1b", delivery.partition, delivery.number));
+    lines(&server, "resume g");
+    assert_eq!(
+        lines(&server, "info g").pop(),
+        Some(format!(r"{} 0 ms down\u{{1b}}", delivery.partition))
+    );
+
+    assert_fails(&server, "update g", 2, "--lease");
+    assert_fails(&server, "update g --tries 0", 2, "--tries");
+    assert_fails(&server, "update g --lease 1", 3, "invalid LEASE '1'");
+    lines(&server, "update g --lease 500 --tries none --delay 7 --revisit 2000 --paused yes");
+    lines(&server, "seek g --from current --lanes 2");
+    let info = lines(&server, "info g").join("; ");
+    let expected = "lease 500 ms; max tries unlimited; lag 1; parked 0; delay 7 ms; revisit 2000 ms; lanes 2; paused yes";
+    assert!(info.contains(expected), "{info}");
+    lines(&server, "seek g --from latest");
+    assert_eq!(lines(&server, "list")[1..], ["g 0 0", "warning: group 'g' is paused"]);
+}

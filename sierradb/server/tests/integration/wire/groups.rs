@@ -11,33 +11,33 @@ use crate::wire::harness::{TestServer, connected_with};
 const ONE_PARTITION: &str = "[bucket]\ncount = 1\n[partition]\ncount = 1";
 
 /// Starts a server with the group `g`. Each letter of `streams` appends one event to the stream of that name.
-fn start(options: &str, streams: &str) -> (TestServer, Client) {
+pub(super) fn start(options: &str, streams: &str) -> (TestServer, Client) {
     let (server, mut client) = connected_with(ONE_PARTITION);
     client.ok(format!("EGROUP CREATE g FROM 0 {options}").trim_end());
     append(&mut client, streams);
     (server, client)
 }
 
-fn append(client: &mut Client, streams: &str) {
+pub(super) fn append(client: &mut Client, streams: &str) {
     for stream in streams.chars() {
         client.store(&format!("EAPPEND {stream} E"));
     }
 }
 
-fn read(client: &mut Client, arguments: &str) -> Option<GroupBatch> {
+pub(super) fn read(client: &mut Client, arguments: &str) -> Option<GroupBatch> {
     GroupBatch::read(&client.call(&format!("EGROUP READ g {arguments}"))).unwrap()
 }
 
-fn sequences(batch: &GroupBatch) -> Vec<u64> {
+pub(super) fn sequences(batch: &GroupBatch) -> Vec<u64> {
     batch.events.iter().map(|it| it.partition_sequence).collect()
 }
 
-fn request(verb: &str, batch: &GroupBatch, rest: impl std::fmt::Display) -> String {
+pub(super) fn request(verb: &str, batch: &GroupBatch, rest: impl std::fmt::Display) -> String {
     format!("EGROUP {verb} g 0 {} {rest}", batch.delivery.number)
 }
 
 /// Reads and acknowledges until nothing is left, and returns the sequences.
-fn drain(client: &mut Client) -> Vec<u64> {
+pub(super) fn drain(client: &mut Client) -> Vec<u64> {
     let mut all = Vec::new();
     while let Some(batch) = read(client, "drainer") {
         all.extend(sequences(&batch));
@@ -46,7 +46,7 @@ fn drain(client: &mut Client) -> Vec<u64> {
     all
 }
 
-fn parked(client: &mut Client) -> Vec<(String, u64, String)> {
+pub(super) fn parked(client: &mut Client) -> Vec<(String, u64, String)> {
     let streams = ParkedStream::read_all(&client.call("EGROUP PARKED g")).unwrap().into_iter();
     let name = |it: &ParkedStream| String::from_utf8(it.stream_id.to_vec()).unwrap();
     streams.map(|it| (name(&it), it.stream_version, it.reason)).collect()

@@ -1,7 +1,11 @@
 //! The command line of `sierradb group`.
 
-use clap::{Args, Subcommand};
-use sierradb_protocol::{GroupName, StreamId};
+use std::num::NonZeroU32;
+use std::str::FromStr;
+
+use clap::{ArgGroup, Args, Subcommand};
+use sierradb_protocol::command::FollowFrom;
+use sierradb_protocol::{GroupName, PartitionSelector, StreamId};
 
 use crate::cli::tool::ServerArgs;
 
@@ -24,9 +28,15 @@ pub enum GroupAction {
     Parked(NameArgs),
     /// Deliver the waiting events of all parked streams, or of one; does not wait for the workers
     Retry(RetryArgs),
+    /// Change the settings of a group, or pause it; keeps its positions and deliveries
+    Update(UpdateArgs),
+    /// Move a group, or change its lanes; drops its parked streams and deliveries
+    Seek(SeekArgs),
+    /// End the waits of a group after a crash or a failure; an old worker may still be handling the same events
+    Resume(NameArgs),
 }
 
-/// Arguments of the subcommands that show one group.
+/// Arguments of the subcommands that only name a group.
 #[derive(Debug, Clone, Args)]
 pub struct NameArgs {
     /// Name of the group
@@ -54,13 +64,70 @@ pub struct RetryArgs {
     pub partition: Option<u16>,
 }
 
+/// Arguments of `group update`.
+#[derive(Debug, Clone, Args)]
+#[command(group = ArgGroup::new("setting").required(true).multiple(true))]
+pub struct UpdateArgs {
+    /// Time that a worker has for a batch, in milliseconds
+    #[arg(long, value_name = "MS", group = "setting")]
+    pub lease: Option<u64>,
+    /// Failed deliveries after which a stream is parked, or `none`
+    #[arg(long, value_name = "N", group = "setting", value_parser = or_none::<NonZeroU32>)]
+    pub tries: Option<OrNone<NonZeroU32>>,
+    /// Time from the append of an event to its delivery, in milliseconds
+    #[arg(long, value_name = "MS", group = "setting")]
+    pub delay: Option<u64>,
+    /// Pause between automatic retries of parked streams, in milliseconds, or `none`
+    #[arg(long, value_name = "MS", group = "setting", value_parser = or_none::<u64>)]
+    pub revisit: Option<OrNone<u64>>,
+    /// Whether the group stops delivering
+    #[arg(long, value_name = "WHETHER", group = "setting", value_parser = ["yes", "no"])]
+    pub paused: Option<String>,
+    /// The group and the server to connect to
+    #[command(flatten)]
+    pub target: NameArgs,
+}
+
+/// Arguments of `group seek`.
+#[derive(Debug, Clone, Args)]
+pub struct SeekArgs {
+    /// New position: a sequence for all partitions such as 0, `latest`, or `current` to keep the positions
+    #[arg(long, value_name = "START", value_parser = start)]
+    pub from: OrNone<FollowFrom<PartitionSelector>>,
+    /// Number of workers that can share a partition
+    #[arg(long, value_name = "N")]
+    pub lanes: Option<u8>,
+    /// The group and the server to connect to
+    #[command(flatten)]
+    pub target: NameArgs,
+}
+
+/// A value for which a word stands for `None`. Without the alias, clap would make the value optional.
+type OrNone<T> = Option<T>;
+
+fn or_none<T: FromStr>(text: &str) -> Result<OrNone<T>, &'static str> {
+    let number = (!text.eq_ignore_ascii_case("none")).then(|| text.parse().ok());
+    number.map(|it| it.ok_or("expected a positive number or `none`")).transpose()
+}
+
+fn start(text: &str) -> Result<OrNone<FollowFrom<PartitionSelector>>, &'static str> {
+    match (text.to_ascii_lowercase().as_str(), text.parse()) {
+        ("current", _) => Ok(None),
+        ("latest", _) => Ok(Some(FollowFrom::Latest)),
+        (_, Ok(sequence)) => Ok(Some(FollowFrom::At(sequence))),
+        _ => Err("expected a sequence, `latest` or `current`"),
+    }
+}
+
 impl GroupAction {
     /// The server to connect to.
     pub(crate) fn server(&mut self) -> &mut ServerArgs {
         match self {
             Self::List(it) => it,
-            Self::Info(it) | Self::Parked(it) => &mut it.server,
+            Self::Info(it) | Self::Parked(it) | Self::Resume(it) => &mut it.server,
             Self::Retry(it) => &mut it.target.server,
+            Self::Update(it) => &mut it.target.server,
+            Self::Seek(it) => &mut it.target.server,
         }
     }
 }

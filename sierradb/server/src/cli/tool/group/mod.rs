@@ -1,4 +1,4 @@
-//! `sierradb group`: shows consumer groups and retries their parked streams, through `EGROUP`.
+//! `sierradb group`: shows and changes consumer groups, and retries their parked streams, through `EGROUP`.
 //!
 //! Stream ids, consumer names and parking reasons come from applications and are untrusted, so `print::printable`
 //! escapes control characters in all output.

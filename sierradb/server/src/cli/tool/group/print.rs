@@ -21,6 +21,10 @@ pub(super) fn info(group: &GroupInfo, out: &mut impl Write) -> std::io::Result<(
         ("max tries", group.max_tries.map_or("unlimited".to_owned(), |it| it.to_string())),
         ("lag", group.lag().to_string()),
         ("parked", group.parked().to_string()),
+        ("delay", format!("{} ms", group.delay_ms)),
+        ("revisit", group.revisit_ms.map_or("never".to_owned(), |it| format!("{it} ms"))),
+        ("lanes", group.lanes.to_string()),
+        ("paused", if group.is_paused { "yes" } else { "no" }.to_owned()),
     ];
     for (name, value) in summary {
         writeln!(out, "{name:<9}  {}", printable(&value))?;
@@ -36,11 +40,31 @@ pub(super) fn info(group: &GroupInfo, out: &mut impl Write) -> std::io::Result<(
             it.consumer.clone().unwrap_or_default(),
         ]
     });
-    table(["partition", "next", "lag", "tries", "parked", "consumer"], rows, out)
+    table(["partition", "next", "lag", "tries", "parked", "consumer"], rows, out)?;
+    let mut waiting = group
+        .partitions
+        .iter()
+        .filter(|it| it.resumes_in_ms > 0 || it.last_error.is_some())
+        .peekable();
+    if waiting.peek().is_none() {
+        return Ok(());
+    }
+    writeln!(out)?;
+    let rows = waiting.map(|it| {
+        [
+            it.partition.to_string(),
+            format!("{} ms", it.resumes_in_ms),
+            it.last_error.clone().unwrap_or_default(),
+        ]
+    });
+    table(["partition", "resumes in", "last error"], rows, out)
 }
 
-/// Warns if a group's filter contains `*`. It is matched literally, so the filter probably matches no events.
+/// Warns if a group is paused, or if its filter contains `*`, which is matched literally.
 pub(super) fn warning(group: &GroupInfo, out: &mut impl Write) -> std::io::Result<()> {
+    if group.is_paused {
+        writeln!(out, "warning: group '{}' is paused", printable(&group.name))?;
+    }
     // Option names never contain `*`, so the first argument that contains it is a value, and the previous argument is
     // its option name.
     let mut pairs = group.filter.iter().zip(group.filter.iter().skip(1));

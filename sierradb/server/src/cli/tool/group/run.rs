@@ -3,7 +3,7 @@
 use std::io::{Write, stderr, stdout};
 
 use sierradb_io::Io;
-use sierradb_protocol::command::{EGroup, RetryStream};
+use sierradb_protocol::command::{EGroup, GroupSeek, GroupUpdate, RetryStream};
 use sierradb_protocol::reply::{GroupInfo, ParkedStream, ReplyError, read_each};
 use sierradb_protocol::{ErrorCode, GroupName, PartitionId, StreamId, Value};
 
@@ -35,6 +35,8 @@ enum Failure {
         "{0}. The retry may have taken effect: check with `sierradb group parked`, or repeat this command"
     )]
     Unconfirmed(PeerError),
+    #[error("{0}. The change may have taken effect: check with `sierradb group info`")]
+    ChangeUnconfirmed(PeerError),
 }
 
 /// Runs a `group` subcommand. Returns the exit code: 0 on success, 3 on failure.
@@ -76,6 +78,24 @@ async fn act(io: &Io, mut action: GroupAction) -> Result<(), Failure> {
             let count = retry(peer, args).await?;
             let noun = if count == 1 { "stream" } else { "streams" };
             writeln!(stdout(), "retrying {count} parked {noun}")?;
+        }
+        GroupAction::Update(args) => {
+            let mut update = GroupUpdate::new(args.target.group);
+            (update.lease_ms, update.tries) = (args.lease, args.tries);
+            (update.delay_ms, update.revisit_ms) = (args.delay, args.revisit);
+            update.is_paused = args.paused.map(|it| it == "yes");
+            send_change(peer, EGroup::Update(update), Failure::ChangeUnconfirmed).await?;
+            writeln!(stdout(), "updated the group")?;
+        }
+        GroupAction::Seek(args) => {
+            let mut seek = GroupSeek::new(args.target.group, args.from);
+            seek.lanes = args.lanes;
+            send_change(peer, EGroup::Seek(seek), Failure::ChangeUnconfirmed).await?;
+            writeln!(stdout(), "moved the group")?;
+        }
+        GroupAction::Resume(args) => {
+            send_change(peer, EGroup::Resume(args.group), Failure::ChangeUnconfirmed).await?;
+            writeln!(stdout(), "ended the waits of the group")?;
         }
     }
     Ok(())
@@ -125,16 +145,21 @@ async fn send_retry(
     group: GroupName,
     stream: Option<RetryStream>,
 ) -> Result<u64, Failure> {
+    Ok(send_change(peer, EGroup::Retry { group, stream }, Failure::Unconfirmed).await?.number()?)
+}
+
+/// Sends a request that changes a group. `unconfirmed` wraps the errors after which it may have taken effect, for example
+/// in some of the buckets.
+async fn send_change(
+    peer: &mut Peer,
+    command: EGroup,
+    unconfirmed: fn(PeerError) -> Failure,
+) -> Result<Value, Failure> {
     use ErrorCode::{InvalidArg, NoPerm, NotFound};
-    match ask(peer, EGroup::Retry { group, stream }).await {
-        Ok(count) => Ok(count.number()?),
-        Err(refusal @ PeerError::Refused { code: InvalidArg | NoPerm | NotFound, .. }) => {
-            Err(refusal.into())
-        }
-        // The retry may have taken effect despite the error: a bucket's leader starts redelivery before it persists the
-        // change, and other buckets may have succeeded.
-        Err(error) => Err(Failure::Unconfirmed(error)),
-    }
+    ask(peer, command).await.map_err(|error| match error {
+        PeerError::Refused { code: InvalidArg | NoPerm | NotFound, .. } => error.into(),
+        error => unconfirmed(error),
+    })
 }
 
 fn find_partition(parked: &[ParkedStream], stream_id: &StreamId) -> Result<PartitionId, Failure> {

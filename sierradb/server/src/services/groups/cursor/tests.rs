@@ -1,26 +1,27 @@
 use super::*;
 
-const LEASE: Duration = Duration::from_secs(10);
+const LEASE_MS: u64 = 10_000;
 
 fn at(seconds: u64) -> Mono {
     Mono(0) + Duration::from_secs(seconds)
 }
 
 fn deliver(cursor: &mut Cursor, end: u64, events: usize, now: Mono, repeats: Option<&Lease>) {
-    cursor.lease = Some(Lease::new(1, "w", Batch { end, events, retry: None }, now, repeats));
+    cursor.lease =
+        Some(Lease::new(1, "w", Batch { end, events, ..Batch::default() }, now, LEASE_MS, repeats));
 }
 
 #[test]
 fn failure_count_resets_to_zero_only_after_the_cursor_advances_past_the_failed_batch() {
     let mut cursor = Cursor::at(0);
     deliver(&mut cursor, 3, 3, at(0), None);
-    cursor.expire(at(9), LEASE);
+    cursor.expire(at(9));
     assert!(cursor.lease.is_some());
-    cursor.expire(at(10), LEASE);
+    cursor.expire(at(10));
     assert_eq!((cursor.position.failures, cursor.position.has_failed_alone), (1, false));
 
     deliver(&mut cursor, 1, 1, at(10), None);
-    cursor.expire(at(20), LEASE);
+    cursor.expire(at(20));
     assert_eq!((cursor.position.failures, cursor.position.has_failed_alone), (2, true));
     cursor.position.advance(2);
     assert_eq!((cursor.position.failures, cursor.position.has_failed_alone), (1, false));
@@ -32,22 +33,23 @@ fn failure_count_resets_to_zero_only_after_the_cursor_advances_past_the_failed_b
 fn rereading_a_batch_is_a_failed_delivery_only_once_its_first_lease_period_has_elapsed() {
     let mut cursor = Cursor::at(0);
     deliver(&mut cursor, 3, 3, at(0), None);
-    let first = cursor.take_back(at(6), LEASE).unwrap();
+    let first = cursor.take_back(at(6)).unwrap();
     deliver(&mut cursor, 3, 3, at(6), Some(&first));
-    cursor.expire(at(12), LEASE);
+    cursor.expire(at(12));
     assert_eq!((cursor.lease.is_some(), cursor.position.failures), (true, 0));
-    assert_eq!(cursor.take_back(at(12), LEASE), None);
+    assert_eq!(cursor.take_back(at(12)), None);
     assert_eq!(cursor.position.failures, 1);
 }
 
 #[test]
 fn retrying_a_parked_stream_advances_its_position_but_not_the_main_position() {
     let mut cursor = Cursor::at(0);
-    cursor.park(&Batch { end: 9, events: 9, retry: None }, "s", 2, 4, "why".into());
+    cursor.park(&Batch { end: 9, events: 9, ..Batch::default() }, "s", 2, 4, "why".into());
     assert_eq!((cursor.position.next, cursor.retrying()), (5, None));
     cursor.position.advance(9);
     cursor.park_mut("s").unwrap().is_retrying = true;
-    cursor.advance(&Batch { end: 7, events: 2, retry: Some(("s".into(), 4)) }, 7);
+    cursor
+        .advance(&Batch { end: 7, events: 2, retry: Some(("s".into(), 4)), ..Batch::default() }, 7);
     let (_, park) = cursor.retrying().unwrap();
     assert_eq!((park.position.next, park.version, cursor.position.next), (7, 4, 9));
 }
@@ -55,10 +57,34 @@ fn retrying_a_parked_stream_advances_its_position_but_not_the_main_position() {
 #[test]
 fn the_expiry_of_a_skipped_retry_batch_is_no_failure_of_the_next_event() {
     let mut cursor = Cursor::at(0);
-    cursor.park(&Batch { end: 9, events: 9, retry: None }, "s", 2, 4, "why".into());
-    let batch = Batch { end: 5, events: 1, retry: Some(("s".into(), 3)) };
-    cursor.lease = Some(Lease::new(1, "w", batch, at(0), None));
+    cursor.park(&Batch { end: 9, events: 9, ..Batch::default() }, "s", 2, 4, "why".into());
+    let batch = Batch { end: 5, events: 1, retry: Some(("s".into(), 3)), ..Batch::default() };
+    cursor.lease = Some(Lease::new(1, "w", batch, at(0), LEASE_MS, None));
     *cursor.track(Some("s")) = Position::at(5);
-    cursor.expire(at(10), LEASE);
+    cursor.expire(at(10));
     assert_eq!(*cursor.track(Some("s")), Position::at(5));
+}
+
+#[test]
+fn passing_only_filtered_events_keeps_the_failures_of_the_next_event() {
+    let (mut cursor, batch) =
+        (Cursor::at(0), Batch { first: Some(4), end: 5, events: 1, ..Batch::default() });
+    cursor.fail(&batch);
+    cursor.fail(&batch);
+    cursor.advance(&batch, 4);
+    assert_eq!((cursor.position.next, cursor.position.failures), (4, 2));
+}
+
+#[test]
+fn the_pause_of_revisit_begins_once_the_previous_round_is_over() {
+    let (mut cursor, pause) = (Cursor::at(0), Duration::from_secs(5));
+    let park =
+        |cursor: &mut Cursor, stream| cursor.park(&Batch::default(), stream, 0, 0, String::new());
+    park(&mut cursor, "a");
+    park(&mut cursor, "b");
+    assert_eq!([0, 4, 5].map(|it| cursor.revisit(at(it), pause)), [false, false, true]);
+    park(&mut cursor, "a");
+    assert_eq!([6, 20].map(|it| cursor.revisit(at(it), pause)), [false, false]);
+    park(&mut cursor, "b");
+    assert_eq!([21, 25, 26].map(|it| cursor.revisit(at(it), pause)), [false, false, true]);
 }

@@ -4,7 +4,8 @@ use sierradb::LoggedEvent;
 use sierradb::note::NoteStream;
 use sierradb_io::{Probe, Site};
 
-use super::{Cursor, Item, Note, Progress, Replay, Save, base_of};
+use super::{Item, Note, Progress, Replay, Save, base_of};
+use crate::services::groups::cursor::Cursor;
 
 impl Progress {
     pub(in crate::services::groups) fn recompute(
@@ -40,7 +41,9 @@ impl Progress {
             // A group is first saved before its first delivery.
             let is_saved = saved.map_or(!group.is_open, |saved| {
                 (saved.version, saved.is_open) == (group.version, group.is_open)
-                    && group.claimed.is_none_or(|epoch| saved.is_open && epoch < loaded.epoch)
+                    && group.claimed.is_none_or(|epoch| {
+                        saved.is_open && epoch < loaded.epoch && group.lease_ms <= saved.lease_ms
+                    })
                     && group
                         .cursors
                         .iter()

@@ -1,5 +1,5 @@
 use super::*;
-use crate::services::groups::cursor::Batch;
+use crate::services::groups::cursor::{Batch, Cursor};
 
 const ID: Uuid = Uuid::from_u128(7);
 
@@ -23,7 +23,7 @@ impl Log {
     }
 
     fn park(&mut self, sequence: u64) {
-        let batch = Batch { end: sequence + 1, events: 1, retry: None };
+        let batch = Batch { end: sequence + 1, events: 1, ..Batch::default() };
         self.change(|it| it.park(&batch, &format!("s{sequence}"), 0, sequence, String::new()));
     }
 

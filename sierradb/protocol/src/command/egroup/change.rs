@@ -1,0 +1,207 @@
+//! `EGROUP UPDATE` and `EGROUP SEEK`, which change an existing consumer group.
+
+use std::num::NonZeroU32;
+
+use super::{EGroup, group};
+use crate::args::{Args, Upper, set_once};
+use crate::command::arguments::bounded;
+use crate::command::epsub::map_partition;
+use crate::command::filter_options::{FilterOptions, encode_filter};
+use crate::command::follow_from::FollowFrom;
+use crate::command::suggest::{ArgPosition, unknown_option};
+use crate::command::table::AnyCommand;
+use crate::command::words::Words;
+use crate::filter::Filter;
+use crate::group::GroupName;
+use crate::limits::{GROUP_DELAY_MAX_MS, LANES_MAX, LEASE_MAX_MS, LEASE_MIN_MS};
+use crate::limits::{REVISIT_MAX_MS, REVISIT_MIN_MS};
+use crate::parse_error::ParseError;
+use crate::partition::PartitionSelector;
+
+/// `EGROUP UPDATE`: changes the settings of a group. A field that is `None` keeps its value.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct GroupUpdate {
+    /// The name of the group.
+    pub group: GroupName,
+    /// The lease of later deliveries, in milliseconds.
+    pub lease_ms: Option<u64>,
+    /// The number of failed deliveries after which a stream is parked. `Some(None)` removes the limit.
+    pub tries: Option<Option<NonZeroU32>>,
+    /// How long after its append an event is delivered at the earliest, in milliseconds.
+    pub delay_ms: Option<u64>,
+    /// The pause between automatic retries of parked streams, in milliseconds. `Some(None)` turns them off.
+    pub revisit_ms: Option<Option<u64>>,
+    /// Whether the group stops delivering.
+    pub is_paused: Option<bool>,
+}
+
+/// `EGROUP SEEK`: moves a group, and optionally changes its lanes or its filter.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct GroupSeek {
+    /// The name of the group.
+    pub group: GroupName,
+    /// The new positions, or `None` for `CURRENT`. A map without a default keeps the positions that it does not list.
+    pub from: Option<FollowFrom<PartitionSelector>>,
+    /// The new number of lanes, or `None` to keep it.
+    pub lanes: Option<u8>,
+    /// The new filter, or `None` to keep it. An empty filter is `ALL`.
+    pub filter: Option<Filter>,
+}
+
+impl GroupUpdate {
+    /// Creates a request without changes. Set at least one field before you send it.
+    pub fn new(group: GroupName) -> Self {
+        Self {
+            group,
+            lease_ms: None,
+            tries: None,
+            delay_ms: None,
+            revisit_ms: None,
+            is_paused: None,
+        }
+    }
+
+    pub(super) fn parse(args: &mut Args<'_>) -> Result<AnyCommand, ParseError> {
+        const OPTIONS: &[&str] = &["LEASE", "TRIES", "DELAY", "REVISIT", "PAUSED"];
+        let mut update = Self::new(group(args)?);
+        if args.is_empty() {
+            return Err(ParseError::EmptyGroupUpdate);
+        }
+        while let Some(word) = args.next_word() {
+            match Upper::of(&word).as_bytes() {
+                b"PAUSED" => {
+                    let read = |word: &[u8]| match Upper::of(word).as_bytes() {
+                        b"YES" => Some(true),
+                        b"NO" => Some(false),
+                        _ => None,
+                    };
+                    let value =
+                        args.read("PAUSED", read, |word| ParseError::InvalidPaused { word })?;
+                    set_once(&mut update.is_paused, "PAUSED", value)?;
+                }
+                b"TRIES" if take_word(args, b"NONE") => set_once(&mut update.tries, "TRIES", None)?,
+                b"REVISIT" if take_word(args, b"NONE") => {
+                    set_once(&mut update.revisit_ms, "REVISIT", None)?
+                }
+                option if update.take(option, args)? => {}
+                _ => {
+                    return Err(unknown_option(
+                        "EGROUP UPDATE",
+                        OPTIONS,
+                        &word,
+                        ArgPosition::Elsewhere,
+                    ));
+                }
+            }
+        }
+        Ok(EGroup::Update(update).into())
+    }
+
+    /// Parses the value of a setting that `CREATE` has too. Returns false if `option` is no such setting.
+    pub(super) fn take(&mut self, option: &[u8], args: &mut Args<'_>) -> Result<bool, ParseError> {
+        match option {
+            b"LEASE" => set_once(
+                &mut self.lease_ms,
+                "LEASE",
+                bounded(args, "LEASE", LEASE_MIN_MS, LEASE_MAX_MS)?,
+            )?,
+            b"TRIES" => {
+                let tries = u32::try_from(bounded(args, "TRIES", 1, u32::MAX.into())?);
+                set_once(&mut self.tries, "TRIES", tries.ok().and_then(NonZeroU32::new))?;
+            }
+            b"DELAY" => set_once(
+                &mut self.delay_ms,
+                "DELAY",
+                bounded(args, "DELAY", 0, GROUP_DELAY_MAX_MS)?,
+            )?,
+            b"REVISIT" => {
+                let ms = bounded(args, "REVISIT", REVISIT_MIN_MS, REVISIT_MAX_MS)?;
+                set_once(&mut self.revisit_ms, "REVISIT", Some(ms))?;
+            }
+            _ => return Ok(false),
+        }
+        Ok(true)
+    }
+
+    pub(super) fn encode(&self, words: &mut Words) {
+        fn or_none(value: Option<impl ToString>) -> String {
+            value.map_or_else(|| "NONE".to_owned(), |it| it.to_string())
+        }
+        words.option("LEASE", self.lease_ms);
+        words.option("TRIES", self.tries.map(or_none));
+        words.option("DELAY", self.delay_ms);
+        words.option("REVISIT", self.revisit_ms.map(or_none));
+        words.option("PAUSED", self.is_paused.map(|it| if it { "YES" } else { "NO" }));
+    }
+}
+
+impl GroupSeek {
+    /// Creates a request that keeps the lanes and the filter.
+    pub fn new(group: GroupName, from: Option<FollowFrom<PartitionSelector>>) -> Self {
+        Self { group, from, lanes: None, filter: None }
+    }
+
+    pub(super) fn parse(args: &mut Args<'_>) -> Result<AnyCommand, ParseError> {
+        const OPTIONS: &[&str] =
+            &["FROM", "LANES", "ALL", "NAME", "PREFIX", "TAG", "OR", "SINCE", "NOPAYLOAD"];
+        let group = group(args)?;
+        let (mut from, mut lanes, mut all, mut filter) =
+            (None, None, None, FilterOptions::default());
+        while let Some(word) = args.next_word() {
+            match Upper::of(&word).as_bytes() {
+                b"FROM" if take_word(args, b"CURRENT") => set_once(&mut from, "FROM", None)?,
+                b"FROM" => {
+                    set_once(&mut from, "FROM", Some(FollowFrom::parse(args, map_partition)?))?
+                }
+                b"LANES" => set_once(&mut lanes, "LANES", lane_count(args)?)?,
+                b"ALL" => set_once(&mut all, "ALL", Filter::default())?,
+                option if filter.take(option, args)? => {}
+                _ => {
+                    return Err(unknown_option(
+                        "EGROUP SEEK",
+                        OPTIONS,
+                        &word,
+                        ArgPosition::Elsewhere,
+                    ));
+                }
+            }
+        }
+        let filter = Some(filter.finish()?).filter(|it| *it != Filter::default());
+        if all.is_some() && filter.is_some() {
+            return Err(ParseError::AllWithFilter);
+        }
+        let from = from.ok_or(ParseError::MissingSeekStart)?;
+        Ok(EGroup::Seek(Self { group, from, lanes, filter: filter.or(all) }).into())
+    }
+
+    pub(super) fn encode(&self, words: &mut Words) {
+        match &self.from {
+            Some(from) => encode_start(from, words),
+            None => words.option("FROM", Some("CURRENT")),
+        }
+        words.option("LANES", self.lanes);
+        match &self.filter {
+            Some(filter) if *filter == Filter::default() => words.keyword("ALL"),
+            Some(filter) => encode_filter(filter, words),
+            None => {}
+        }
+    }
+}
+
+pub(super) fn encode_start(from: &FollowFrom<PartitionSelector>, words: &mut Words) {
+    match from {
+        FollowFrom::Latest => words.option("FROM", Some("LATEST")),
+        FollowFrom::At(_) | FollowFrom::Map { .. } => from.encode(words),
+    }
+}
+
+pub(super) fn lane_count(args: &mut Args<'_>) -> Result<u8, ParseError> {
+    Ok(u8::try_from(bounded(args, "LANES", 1, LANES_MAX.into())?).unwrap_or(LANES_MAX))
+}
+
+/// Consumes the next argument if it is `word`.
+pub(super) fn take_word(args: &mut Args<'_>, word: &[u8]) -> bool {
+    args.peek().is_some_and(|it| it.eq_ignore_ascii_case(word)) && args.next_word().is_some()
+}

@@ -1,0 +1,192 @@
+//! Creates, updates, moves and deletes consumer groups by appending notes to their definitions.
+
+use bytes::Bytes;
+use sierradb::note::{self, NoteStream};
+use sierradb::{AppendError, Arrival, ExpectedVersion, Feature};
+use sierradb_io::mutant;
+use sierradb_protocol::command::{FollowFrom, GroupCreate, GroupSeek, GroupUpdate};
+use sierradb_protocol::{GroupName, PartitionId, Refusal};
+
+use super::definitions::{CREATED, Created, DELETED, Definition, Known, UPDATED, Updated};
+use super::{Groups, Route, announce, arguments};
+use crate::base::errors;
+use crate::base::limits::{
+    GROUP_BUCKET_LANES_MAX, GROUP_CHANGE_ATTEMPTS, GROUP_CURSORS_MAX, GROUP_FILTERS_MAX_BYTES,
+    GROUPS_MAX,
+};
+
+/// The name and the payload of the note to append, if one is needed.
+type Decision = Result<Option<(&'static str, Bytes)>, Refusal>;
+
+impl Groups {
+    /// Creates a group, unless it exists with the same arguments.
+    pub(crate) async fn create(&self, create: &GroupCreate) -> Result<(), Refusal> {
+        let mut starts = Vec::new();
+        for (partition, start) in arguments::starts(create, self.database.partition_count())? {
+            starts.push(self.resolve(partition, start).await?);
+        }
+        let has_settings = create.delay_ms > 0 || create.revisit_ms.is_some() || create.lanes > 1;
+        let payload = encode(&Created::new(self, create, starts))?;
+        let decide = |known: &Known| {
+            let Some(group) = known.by_name.get(&create.group) else {
+                self.check_limits(known, create, None)?;
+                return Ok(Some((CREATED, payload.clone())));
+            };
+            let options = arguments::conflicts(group, create, self.database.partition_count());
+            match options.is_empty() {
+                true => Ok(None),
+                false => Err(Refusal::GroupDiffers { group: create.group.clone(), options }),
+            }
+        };
+        self.database.enable(Feature::Groups).await?;
+        self.change(has_settings.then_some(Feature::GroupSettings), decide).await.map(drop)
+    }
+
+    /// Deletes a group if the permission check `permit` succeeds. Returns whether the group existed.
+    pub(crate) async fn delete(
+        &self,
+        name: &GroupName,
+        permit: impl Fn(&Definition) -> Result<(), Refusal>,
+    ) -> Result<bool, Refusal> {
+        let note = |()| (DELETED, Bytes::from(name.to_string()));
+        let decide =
+            |known: &Known| known.by_name.get(name).map(|it| permit(it).map(note)).transpose();
+        let existed = self.change(None, decide).await?;
+        if existed {
+            announce(self).await;
+        }
+        Ok(existed)
+    }
+
+    /// Changes the settings of `group`.
+    pub(crate) async fn update(
+        &self,
+        group: &Definition,
+        update: &GroupUpdate,
+    ) -> Result<(), Refusal> {
+        let decide = |known: &Known| {
+            known.require(group)?;
+            let settings = group.settings().updated(update);
+            let payload = encode(&Updated { id: group.id, settings })?;
+            Ok((settings != group.settings()).then_some((UPDATED, payload)))
+        };
+        self.change(Some(Feature::GroupSettings), decide).await?;
+        announce(self).await;
+        Ok(())
+    }
+
+    /// Replaces the group of `route` with one of the same name and settings, which has a new id and no progress.
+    pub(crate) async fn seek(&self, route: Route<'_>, seek: &GroupSeek) -> Result<(), Refusal> {
+        let (group, mut create) = (route.group, route.group.create.clone());
+        create.from = seek.from.clone().unwrap_or(create.from);
+        create.filter = seek.filter.clone().unwrap_or(create.filter);
+        create.lanes = seek.lanes.unwrap_or(create.lanes);
+        let keeps_unlisted =
+            matches!(seek.from, None | Some(FollowFrom::Map { default: None, .. }));
+        let rows = if keeps_unlisted { route.info().await?.partitions } else { Vec::new() };
+        let mut starts = Vec::new();
+        for (partition, start) in arguments::starts(&create, self.database.partition_count())? {
+            let kept = rows
+                .get(usize::from(partition.get()))
+                .filter(|_| seek.from.is_none() || start.is_none());
+            starts.push(match kept {
+                // A stream that is parked later has its waiting events at or after this position.
+                Some(row) if row.parked == 0 || mutant!(self.io, seek_passes_parked) => row.next,
+                Some(_) => return Err(Refusal::SeekPastParked { partition }),
+                None => self.resolve(partition, start).await?,
+            });
+        }
+        let decide = |known: &Known| {
+            known.require(group)?;
+            self.check_limits(known, &create, Some(group))?;
+            let create = group.settings().applied_to(create.clone());
+            let created = Created::new(self, &create, starts.clone()).replacing(group);
+            Ok(Some((CREATED, encode(&created)?)))
+        };
+        self.change(Some(Feature::GroupSettings), decide).await?;
+        announce(self).await;
+        Ok(())
+    }
+
+    /// Checks a start sequence. `None` stands for the end of the partition.
+    async fn resolve(&self, partition: PartitionId, start: Option<u64>) -> Result<u64, Refusal> {
+        let end = match start {
+            Some(0) => 0,
+            _ => self.database.next_sequence(partition).await.map_err(errors::of_read)?,
+        };
+        match start.unwrap_or(end) {
+            from if from > end => Err(Refusal::BeyondEnd { partition, from }),
+            from => Ok(from),
+        }
+    }
+
+    /// Checks that there is room for the group `create`, which may take the place of `replaced`.
+    fn check_limits(
+        &self,
+        known: &Known,
+        create: &GroupCreate,
+        replaced: Option<&Definition>,
+    ) -> Result<(), Refusal> {
+        let partitions = usize::from(self.database.partition_count());
+        let others = || known.by_name.values().filter(|it| it.create.group != create.group);
+        let used_lanes: usize = others().map(|it| it.lanes()).sum();
+        let free_lanes = (GROUP_CURSORS_MAX / partitions).saturating_sub(used_lanes);
+        if others().count() >= GROUPS_MAX || free_lanes == 0 {
+            return Err(Refusal::TooManyGroups { limit: others().count() });
+        }
+        let per_bucket = partitions.div_ceil(self.database.bucket_count().into());
+        let limit = (GROUP_BUCKET_LANES_MAX / per_bucket).clamp(1, free_lanes);
+        if usize::from(create.lanes) > limit {
+            return Err(Refusal::TooManyLanes { limit });
+        }
+        let kept = replaced.map(Definition::original).into_iter().chain([create]);
+        let own_bytes: usize = kept.map(|it| arguments::size_bytes(it, partitions)).sum();
+        let size_bytes = own_bytes + others().map(|it| it.size_bytes).sum::<usize>();
+        // Always allow a group that uses no filter memory, because groups created by release 0.6.0 may already exceed
+        // the limit.
+        if own_bytes > 0 && size_bytes > GROUP_FILTERS_MAX_BYTES {
+            return Err(Refusal::GroupFiltersTooLarge {
+                size_bytes,
+                limit_bytes: GROUP_FILTERS_MAX_BYTES,
+            });
+        }
+        Ok(())
+    }
+
+    /// Calls `decide` with the latest definitions. If it returns a note, enables `feature` and appends the note. Retries
+    /// after a concurrent change. Returns whether a note was appended.
+    async fn change(
+        &self,
+        feature: Option<Feature>,
+        decide: impl Fn(&Known) -> Decision,
+    ) -> Result<bool, Refusal> {
+        let _turn = self.definitions.turn.lock().await;
+        for _ in 0..GROUP_CHANGE_ATTEMPTS {
+            self.definitions.refresh(self).await?;
+            let note = {
+                let known = self.definitions.known();
+                let Some(content) = decide(&known)? else { return Ok(false) };
+                let last = known.len.checked_sub(1);
+                let expected = last.map_or(ExpectedVersion::Empty, ExpectedVersion::Exact);
+                note::new(&self.io, (0, NoteStream::Groups), content, expected)
+            };
+            if let Some(feature) = feature {
+                self.database.enable(feature).await?;
+            }
+            match self.database.begin_append(note, Arrival::now(&self.io)).await {
+                // The change is already durable, so ignore a failed cache refresh. The background task refreshes again.
+                Ok(_) => {
+                    self.definitions.refresh(self).await.ok();
+                    return Ok(true);
+                }
+                Err(AppendError::WrongVersion { .. }) => {}
+                Err(error) => return Err(errors::of_append(error)),
+            }
+        }
+        Err(Refusal::GroupsContended)
+    }
+}
+
+fn encode(payload: &impl serde::Serialize) -> Result<Bytes, Refusal> {
+    serde_json::to_vec(payload).map(Bytes::from).map_err(|it| errors::internal(&it.to_string()))
+}

@@ -1,0 +1,192 @@
+//! Retries, changes, lanes and deadlines of consumer groups on a single server.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use sierradb_protocol::Value;
+use sierradb_protocol::reply::{GroupBatch, GroupInfo};
+
+use crate::resp::Client;
+use crate::wire::groups::{append, drain, parked, read, request, sequences, start};
+use crate::wire::harness::{connected_with, timed};
+
+fn info(client: &mut Client) -> GroupInfo {
+    GroupInfo::read(&client.call("EGROUP INFO g")).unwrap()
+}
+
+#[test]
+fn fail_delays_the_partition_counts_once_and_parks_after_the_last_try() {
+    let (_server, mut client) = start("TRIES 3 PREFIX a PREFIX b", "axbab");
+    let batch = read(&mut client, "w").unwrap();
+    client.fails(&request("FAIL", &batch, "1 0"), "INVALIDARG sequence 1 is not");
+    for _ in 0..2 {
+        client.ok(&request("FAIL", &batch, "2 600000 down"));
+    }
+    client.fails(&request("FAIL", &batch, "3 0"), "NOTFOUND delivery");
+    assert_eq!(read(&mut client, "w"), None);
+    let row = info(&mut client).partitions.remove(0);
+    assert_eq!((row.next, row.tries, row.last_error.as_deref()), (2, 1, Some("down")));
+    assert!((500_000..=600_000).contains(&row.resumes_in_ms), "{row:?}");
+
+    client.ok("EGROUP RESUME g");
+    for (tries, rest) in [(2, "2 0"), (3, "* 600000 poison")] {
+        let batch = read(&mut client, "w").unwrap();
+        assert_eq!((sequences(&batch), batch.tries), (vec![2], tries));
+        client.ok(&request("FAIL", &batch, rest));
+    }
+    assert_eq!(parked(&mut client), [("b".into(), 0, "poison".into())]);
+    assert_eq!(drain(&mut client), [3]);
+    assert_eq!(info(&mut client).partitions[0].last_error, None);
+    assert!(!client.info("server", "features").contains("group-settings"));
+}
+
+#[test]
+fn revisit_heals_an_outage_in_stream_order_and_leaves_only_the_poison_stream_parked() {
+    let (_server, mut client) = start("TRIES 5 REVISIT 1000", "abpabpab");
+    let (mut handled, mut failures) = (BTreeMap::<_, Vec<_>>::new(), 0);
+    // The outage lasts for five tries of each stream, and for their first revisit.
+    while failures < 3 * 5 + 3 + 1 {
+        let batch = read(&mut client, "w COUNT 1 BLOCK 20000").unwrap();
+        let event = &batch.events[0];
+        if failures < 3 * 5 + 3 || event.stream_id == "p" {
+            let delay_ms = if failures < 3 * 5 { 1 } else { 600_000 };
+            client.ok(&request("FAIL", &batch, format!("* {delay_ms} down")));
+            failures += 1;
+        } else {
+            handled.entry(event.stream_id.clone()).or_default().push(event.stream_version);
+            client.ok(&request("ACK", &batch, batch.next));
+        }
+    }
+    assert_eq!(handled.into_values().collect::<Vec<_>>(), [[0, 1, 2], [0, 1, 2]]);
+    assert_eq!(parked(&mut client), [("p".into(), 0, "down".into())]);
+}
+
+#[test]
+fn a_blocked_read_ends_without_a_batch_when_its_client_hangs_up() {
+    let (server, mut client) = start("LEASE 600000", "");
+    let mut gone = server.resp3();
+    gone.send("EGROUP READ g gone BLOCK 0");
+    gone.end_sending();
+    assert_eq!(gone.reply(), Value::Null);
+    append(&mut client, "a");
+    assert_eq!(drain(&mut client), [0]);
+}
+
+#[test]
+fn a_group_is_paused_changed_and_moved_back_while_a_worker_waits() {
+    let (mut server, mut client) = start("LEASE 600000 PREFIX a", "aba");
+    let (batch, mut worker) = (read(&mut client, "w COUNT 1").unwrap(), server.resp3());
+    worker.send("EGROUP READ g other BLOCK 0");
+    client.ok("EGROUP UPDATE g PAUSED yes LEASE 100 TRIES 4");
+    assert!(worker.is_silent(Duration::from_millis(200)));
+    client.ok(&request("ACK", &batch, batch.next));
+    client.fails("EGROUP RESUME g", "INVALIDARG group 'g' is paused");
+    client.ok("EGROUP SEEK g FROM 0 ALL");
+    assert!(worker.is_silent(Duration::from_millis(50)));
+    client.ok("EGROUP UPDATE g PAUSED no LEASE 5000");
+    assert_eq!(sequences(&GroupBatch::read(&worker.reply()).unwrap().unwrap()), [0, 1, 2]);
+
+    server.restart();
+    let mut client = server.resp3();
+    for same in ["LEASE 600000 PREFIX a", "LEASE 5000 TRIES 4", "LEASE 5000 PREFIX a"] {
+        client.ok(&format!("EGROUP CREATE g FROM 0 {same}"));
+    }
+    let error =
+        client.refused("EGROUP CREATE g FROM 0 LEASE 100 DELAY 1 REVISIT 1000 LANES 2 PREFIX b");
+    assert!(error.contains("differs in LEASE, DELAY, REVISIT, LANES, PREFIX."), "{error}");
+    let group = info(&mut client);
+    assert_eq!((group.lease_ms, group.max_tries, group.filter.len()), (5000, Some(4), 0));
+}
+
+#[test]
+fn seek_keeps_unlisted_positions_unless_that_would_lose_parked_events() {
+    let (_server, mut client) = connected_with("[bucket]\ncount = 1\n[partition]\ncount = 64");
+    client.ok("EGROUP CREATE g FROM 0");
+    append(&mut client, "aaa");
+    let batch = read(&mut client, "w").unwrap();
+    let (own, other) = (batch.delivery.partition.get(), batch.delivery.partition.get() ^ 1);
+    client.ok(&format!("EGROUP PARK g {own} {} 1 why", batch.delivery.number));
+    let keeping = ["CURRENT LANES 16".to_owned(), format!("MAP {other}=0")];
+    for from in &keeping {
+        client.fails(
+            &format!("EGROUP SEEK g FROM {from}"),
+            &format!("INVALIDARG partition {own} has parked"),
+        );
+    }
+    client.fails("EGROUP SEEK g FROM 0 LANES 17", "INVALIDARG this database has room for 16 lanes");
+    client.fails("EGROUP SEEK g FROM 9", "INVALIDARG sequence 9 is beyond");
+    client.fails("EGROUP SEEK none FROM 0", "NOTFOUND");
+    client.ok("EGROUP UPDATE g PAUSED no");
+    assert!(!client.info("server", "features").contains("group-settings"));
+
+    for from in [format!("MAP {own}=1")].iter().chain(&keeping) {
+        client.ok(&format!("EGROUP SEEK g FROM {from}"));
+        assert_eq!((info(&mut client).lag(), parked(&mut client)), (2, vec![]));
+    }
+    assert!(client.info("server", "features").contains("group-settings"));
+    client.ok("EGROUP SEEK g FROM LATEST");
+    assert_eq!((info(&mut client).lag(), info(&mut client).lanes), (0, 16));
+}
+
+#[test]
+fn lanes_lease_disjoint_streams_to_several_workers_and_wait_for_the_slowest() {
+    let (mut server, mut client) = start("LANES 4 LEASE 600000", &"abcdefghijklmnopqrst".repeat(2));
+    let batches: Vec<_> = (0..5).filter_map(|it| read(&mut client, &format!("w{it}"))).collect();
+    assert_eq!(batches.iter().map(|it| it.lane).collect::<Vec<_>>(), [0, 1, 2, 3]);
+    let streams =
+        |it: &GroupBatch| it.events.iter().map(|it| &it.stream_id).collect::<BTreeSet<_>>().len();
+    assert_eq!(batches.iter().map(streams).sum::<usize>(), 20);
+    assert_eq!(batches.iter().map(|it| it.events.len()).sum::<usize>(), 40);
+    let foreign = sequences(&batches[1])[0];
+    client.fails(&request("PARK", &batches[0], format!("{foreign} why")), "INVALIDARG sequence");
+
+    server.restart();
+    let mut client = server.resp3();
+    for batch in &batches {
+        assert_eq!(
+            (client.call("EGROUP WAIT g 0 0 0"), info(&mut client).lag()),
+            (Value::Integer(0), 40)
+        );
+        client.ok(&request("ACK", batch, batch.next));
+    }
+    assert_eq!(client.call("EGROUP WAIT g 0 39 0"), Value::Integer(1));
+}
+
+#[test]
+fn delay_holds_back_an_event_from_its_append_time_and_follows_updates() {
+    let (_server, mut client) = start("DELAY 600000", "");
+    let (batch, waited) = timed(|| {
+        client.store("EAPPEND a E TIMESTAMP 1");
+        assert_eq!(read(&mut client, "w"), None);
+        assert!(info(&mut client).partitions[0].resumes_in_ms > 500_000);
+        client.ok("EGROUP UPDATE g DELAY 400");
+        read(&mut client, "w BLOCK 20000").unwrap()
+    });
+    assert!(sequences(&batch) == [0] && waited >= Duration::from_millis(400), "{waited:?}");
+}
+
+#[test]
+fn existing_workers_may_fail_events_but_not_change_their_group() {
+    let (server, mut admin) = start("PREFIX a", "");
+    admin.ok("EGROUP CREATE all FROM 0");
+    let mut login = |rules: &str| {
+        admin.ok(&format!("ACL SETUSER u reset on >secret ~a* {rules}"));
+        server.login("u secret")
+    };
+    for rules in ["+egroup", "+@write +@stream +@slow +@dangerous", "+egroup|park"] {
+        let mut worker = login(rules);
+        worker.fails("EGROUP FAIL g 0 1 * 0", "NOTFOUND delivery");
+        for denied in ["RESUME g", "UPDATE g PAUSED yes", "SEEK g FROM 0"] {
+            worker.fails(&format!("EGROUP {denied}"), "NOPERM");
+        }
+    }
+    for rules in ["+egroup -egroup|park", "+@write -egroup|fail", "+egroup|ack"] {
+        login(rules).fails("EGROUP FAIL g 0 1 * 0", "NOPERM");
+    }
+    for rules in ["+@admin", "+egroup|seek"] {
+        let mut operator = login(rules);
+        operator.fails("EGROUP SEEK g FROM 0 ALL", "NOPERM");
+        operator.fails("EGROUP SEEK all FROM 0 PREFIX a", "NOPERM");
+        operator.ok("EGROUP SEEK g FROM 0 PREFIX ab");
+    }
+}

@@ -1,0 +1,81 @@
+//! The parts of the group model for `FAIL`, `UPDATE`, `SEEK`, `REVISIT` and `DELAY`.
+
+use std::collections::BTreeMap;
+
+use sierradb_protocol::command::{GroupCreate, GroupUpdate};
+
+use super::{Batch, GroupModel, SLACK_MS};
+use crate::violation::{Checked, require};
+
+impl GroupModel {
+    /// Returns the model of a new group, without its start positions.
+    pub fn new(create: &GroupCreate) -> Self {
+        let mut model = Self {
+            lease_ms: create.lease_ms,
+            lease_settings: vec![create.lease_ms],
+            has_tries: create.tries.is_some(),
+            max_tries: create.tries.map(u32::from),
+            filter_args: create.filter_args(),
+            lanes: create.lanes,
+            delay_ms: create.delay_ms,
+            ..Self::default()
+        };
+        model.wanted.filter = create.filter.clone();
+        if create.revisit_ms.is_some() {
+            model.allow_revisits();
+        }
+        model
+    }
+
+    /// `REVISIT` acts like a `RETRY` of all streams that is in flight forever.
+    fn allow_revisits(&mut self) {
+        (self.has_revisit, self.has_tries) = (true, true);
+        self.retrying(None, 0);
+    }
+
+    /// Records that an operator is sending `update`. A leader may learn of it at any later time.
+    pub fn updating(&mut self, update: &GroupUpdate) {
+        self.lease_settings.extend(update.lease_ms);
+        self.lease_ms = self.lease_ms.min(update.lease_ms.unwrap_or(u64::MAX));
+        self.has_tries |= update.tries.flatten().is_some();
+        if update.revisit_ms.flatten().is_some() {
+            self.allow_revisits();
+        }
+    }
+
+    /// Records that a `SEEK` has succeeded, and that no worker has finished an event since. `None` is `FROM CURRENT`.
+    pub fn moved(&mut self, starts: Option<&[u64]>, lanes: u8) {
+        (self.lanes, self.held_from) = (lanes, None);
+        self.leases.clear();
+        self.acknowledged.clear();
+        self.parks.clear();
+        if let Some(starts) = starts {
+            self.starts = (0..).zip(starts.iter().map(|it| (*it, *it))).collect::<BTreeMap<_, _>>();
+            self.done.clear();
+        }
+    }
+
+    /// Records that a `FAIL` of `batch` has succeeded, and asked for a wait until `until_ms`.
+    ///
+    /// # Errors
+    /// Fails if the next delivery has already arrived too early.
+    pub fn failed(&mut self, batch: &Batch, until_ms: u64) -> Checked {
+        let Some(lease) = self.leases.get_mut(&batch.key()) else { return Ok(()) };
+        // The lane does not wait if the stream was parked instead.
+        let has_tries_left = !lease.ids.is_empty() && Some(lease.tries) < self.max_tries;
+        if !self.has_tries || has_tries_left {
+            lease.backoff_until_ms = until_ms;
+        }
+        self.check_backoffs(batch)
+    }
+
+    /// Checks that no leader has ended the wait of a `FAIL` early in the lane of `batch`. Its successor may.
+    pub(super) fn check_backoffs(&self, batch: &Batch) -> Checked {
+        let leases = self.leases.range((batch.lane(), 0)..=(batch.lane(), u64::MAX));
+        leases.clone().zip(leases.skip(1)).try_for_each(|((old_key, old), (new_key, new))| {
+            let is_early = old_key.1 >> 32 == new_key.1 >> 32
+                && new.received_ms + SLACK_MS < old.backoff_until_ms;
+            require(!is_early, "group", "retried-early", || format!("{new:?} follows {old:?}"))
+        })
+    }
+}
