@@ -247,6 +247,10 @@ pub enum Refusal {
     GroupsContended,
     #[error("this database has room for {limit} lanes in this group: lower LANES")]
     TooManyLanes { limit: usize },
+    #[error(
+        "WHOLE cannot be used with a group that has {option}, which separates the streams of a transaction: leave out WHOLE, or change the group"
+    )]
+    WholeInGroupWith { option: &'static str },
     #[error("group '{group}' is paused: continue with EGROUP UPDATE {group} PAUSED no")]
     GroupPaused { group: GroupName },
     #[error(
@@ -408,6 +412,7 @@ impl Refusal {
             | Self::GroupFiltersTooLarge { .. }
             | Self::TooManyGroups { .. }
             | Self::TooManyLanes { .. }
+            | Self::WholeInGroupWith { .. }
             | Self::GroupPaused { .. }
             | Self::SeekPastParked { .. }
             | Self::OldGroupLeader { .. }

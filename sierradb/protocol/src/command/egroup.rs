@@ -13,7 +13,7 @@ pub use self::change::{GroupSeek, GroupUpdate};
 use self::change::{encode_start, lane_count, take_word};
 pub(super) use self::table::SPEC;
 use crate::args::{Args, Upper, parse_number, set_once};
-use crate::command::arguments::bounded;
+use crate::command::arguments::{bounded, switch_on};
 use crate::command::epsub::map_partition;
 use crate::command::escan::{encode_fields, field_list};
 use crate::command::filter_options::{FilterOptions, encode_filter};
@@ -154,6 +154,10 @@ pub struct GroupRead {
     pub block_ms: Option<u64>,
     /// If set, each event is returned as an array of these fields instead of as a map.
     pub fields: Option<FieldList>,
+    /// Whether the reply has the position of its last event.
+    pub with_position: bool,
+    /// Whether the batch must not end inside a transaction.
+    pub is_whole: bool,
 }
 
 /// The parked stream for which `EGROUP RETRY` resumes delivery.
@@ -390,7 +394,15 @@ impl GroupCreate {
 impl GroupRead {
     /// Creates a read that does not block.
     pub fn new(group: GroupName, consumer: ConsumerName) -> Self {
-        Self { group, consumer, count: None, block_ms: None, fields: None }
+        Self {
+            group,
+            consumer,
+            count: None,
+            block_ms: None,
+            fields: None,
+            with_position: false,
+            is_whole: false,
+        }
     }
 
     fn parse(args: &mut Args<'_>) -> Result<AnyCommand, ParseError> {
@@ -402,9 +414,11 @@ impl GroupRead {
                     set_once(&mut count, "COUNT", bounded(args, "COUNT", 1, GROUP_BATCH_MAX)?)?;
                 }
                 b"BLOCK" => set_once(&mut read.block_ms, "BLOCK", position(args, "BLOCK")?)?,
+                b"WITHPOSITION" => switch_on(&mut read.with_position, "WITHPOSITION")?,
+                b"WHOLE" => switch_on(&mut read.is_whole, "WHOLE")?,
                 b"FIELDS" => set_once(&mut read.fields, "FIELDS", field_list(args)?)?,
                 _ => {
-                    let expected = &["COUNT", "BLOCK", "FIELDS"];
+                    let expected = &["COUNT", "BLOCK", "WITHPOSITION", "WHOLE", "FIELDS"];
                     return Err(unknown_option(
                         "EGROUP READ",
                         expected,
@@ -421,6 +435,12 @@ impl GroupRead {
         words.text(&self.consumer);
         words.option("COUNT", self.count);
         words.option("BLOCK", self.block_ms);
+        if self.with_position {
+            words.keyword("WITHPOSITION");
+        }
+        if self.is_whole {
+            words.keyword("WHOLE");
+        }
         self.fields.iter().for_each(|fields| encode_fields(*fields, words));
     }
 }

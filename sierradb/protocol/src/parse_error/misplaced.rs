@@ -48,7 +48,11 @@ const HINTS: &[(&[&str], &[&str], &str)] = &[
         &["LEASE", "TRIES", "DELAY", "REVISIT", "PAUSED"],
         "change this option with EGROUP UPDATE",
     ),
-    (&["EGROUP CREATE"], &["COUNT", "BLOCK", "FIELDS"], "workers give this option to EGROUP READ"),
+    (
+        &["EGROUP CREATE"],
+        &["COUNT", "BLOCK", "FIELDS", "WITHPOSITION", "WHOLE"],
+        "workers give this option to EGROUP READ",
+    ),
     (
         &["ESCAN", "EPSCAN", "EREAD"],
         &["WITHPOSITION"],

@@ -6,7 +6,9 @@ use uuid::Uuid;
 use crate::field::FieldList;
 use crate::group::Delivery;
 use crate::partition::PartitionId;
+use crate::position::Position;
 use crate::reply::fields::{Fields, ReplyError};
+use crate::reply::read_positioned;
 use crate::reply::row::EventRow;
 use crate::reply::tags::TaggedEvent;
 use crate::value::{Sink, Value};
@@ -25,6 +27,8 @@ pub struct GroupBatch<E = TaggedEvent> {
     pub events: Vec<E>,
     /// The lane of the events. It is 0 in a group without `LANES`.
     pub lane: u8,
+    /// The position of the last event, if the request had `WITHPOSITION`.
+    pub position: Option<Position>,
 }
 
 /// Writes the start of the reply to `EGROUP READ`. `events` is the number of events that the caller must write next.
@@ -105,6 +109,7 @@ impl<E> GroupBatch<E> {
             next: fields.get("next")?.number()?,
             tries: fields.get("tries")?.number()?,
             lane: added(&fields, "lane").map_or(Ok(0), Value::number)?,
+            position: fields.find("position").map_or(Ok(None), |_| read_positioned(value))?,
             events: fields
                 .get("events")?
                 .items()?

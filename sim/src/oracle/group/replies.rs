@@ -10,10 +10,11 @@ use crate::violation::{Checked, require};
 
 impl GroupModel {
     /// Checks and records the `tries` of a batch that [`Self::delivered`] has accepted.
+    /// `is_indivisible` says that it is one transaction, which was read with `WHOLE`.
     ///
     /// # Errors
     /// Fails if the earlier deliveries or the size of the batch contradict `tries`.
-    pub fn tried(&mut self, batch: &Batch, tries: u32) -> Checked {
+    pub fn tried(&mut self, batch: &Batch, tries: u32, is_indivisible: bool) -> Checked {
         let (lane, number) = batch.key();
         // A retried stream counts its failures separately from its partition.
         let first = batch.events.first().filter(|it| !self.may_be_retried(&stream_of(it)));
@@ -27,7 +28,7 @@ impl GroupModel {
         // An event must fail alone before it is parked, which can take a second try.
         let max = self.max_tries.map_or(u32::MAX, |it| it.max(2));
         require((1..=max).contains(&tries), "group", "tries-limit", place)?;
-        require(tries == 1 || count == 1, "group", "not-isolated", place)?;
+        require(tries == 1 || count == 1 || is_indivisible, "group", "not-isolated", place)?;
 
         // Failures may be forgotten between epochs.
         let leases = self.leases.range((lane, number >> 32 << 32)..=(lane, number));
@@ -47,6 +48,27 @@ impl GroupModel {
                 "failure-invented",
                 detail,
             )
+        })
+    }
+
+    /// Returns whether workers may read with `WHOLE`.
+    pub fn allows_whole(&self) -> bool {
+        !self.has_tries && self.lanes == 1
+    }
+
+    /// Checks a batch that was read with `WHOLE`.
+    ///
+    /// # Errors
+    /// Fails if its last transaction has a match after the batch.
+    pub fn check_whole(&self, ghost: &Ghost, batch: &Batch) -> Checked {
+        let last = batch.events.last().filter(|it| !self.may_be_retried(&stream_of(it)));
+        let Some(last) = last.and_then(|it| ghost.events().get(&it.id)) else { return Ok(()) };
+        let mut rest = ghost
+            .events_from(batch.partition, batch.next)
+            .take_while(|it| it.transaction_id == last.transaction_id);
+        let missing = rest.find(|it| !self.may_be_done(ghost, it)).map(|it| it.sequence);
+        require(missing.is_none(), "group", "split", || {
+            format!("delivery {:#x} lacks {missing:?}", batch.number)
         })
     }
 

@@ -65,6 +65,9 @@ impl Client<'_> {
             ErrorCode::NotFound => {
                 !matches!(command, EGroup::Create(_) | EGroup::Delete(_) | EGroup::List)
             }
+            ErrorCode::InvalidArg if matches!(command, EGroup::Read(it) if it.is_whole) => {
+                text.starts_with("WHOLE")
+            }
             ErrorCode::InvalidArg => !matches!(
                 command,
                 EGroup::Delete(_)

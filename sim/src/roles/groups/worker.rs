@@ -2,7 +2,7 @@
 //! expire.
 
 use sierradb_io::Prng;
-use sierradb_protocol::reply::GroupBatch;
+use sierradb_protocol::reply::{GroupBatch, read_positioned};
 use sierradb_protocol::{ErrorCode, EventField, FieldList, Value};
 
 use super::client::{Client, unexpected};
@@ -17,10 +17,14 @@ use crate::workload::stage::{now_ms, sleep_ms};
 
 /// The read option that returns only event ids, which is much cheaper than whole events.
 pub(super) const IDS_ONLY: &str = " FIELDS 1 event_id";
+const WHOLE: &str = " WHOLE";
 
 impl Client<'_> {
     pub(super) async fn work(&mut self, draw: &mut Prng) -> Checked {
-        let options = pick(draw, &["", IDS_ONLY, " BLOCK 300", " BLOCK 900"]);
+        let mut options = pick(draw, &["", IDS_ONLY, " BLOCK 300", " BLOCK 900 WITHPOSITION"]);
+        if options.is_empty() && self.group.model.borrow().allows_whole() && draw.chance(2, 3) {
+            options = WHOLE;
+        }
         let batch = self.read(options).await?;
         if let Some(old) = self.kept.take() {
             self.finish("ACK", &old, old.next, draw).await?;
@@ -62,7 +66,13 @@ impl Client<'_> {
             if options == IDS_ONLY { self.take_rows(&reply) } else { self.take_maps(&reply) };
         let Some((batch, tries)) = batch? else { return Ok(None) };
         let places: Vec<_> = batch.events.iter().map(|it| (it.partition, it.sequence)).collect();
-        let is_valid = (1..=count).contains(&places.len())
+        let is_indivisible = options == WHOLE
+            && batch
+                .events
+                .chunk_by(|one, other| one.transaction_id == other.transaction_id)
+                .count()
+                == 1;
+        let is_valid = (is_indivisible || (1..=count).contains(&places.len()))
             && places.is_sorted_by(|one, other| one < other)
             && places.iter().all(|it| it.0 == batch.partition && it.1 < batch.next);
         require(is_valid, "group", "batch", || {
@@ -75,7 +85,21 @@ impl Client<'_> {
         world.advance()?;
         let mut model = self.group.model.borrow_mut();
         model.delivered(&world.ghost.borrow(), &batch, &self.consumer, sent_ms)?;
-        model.tried(&batch, tries)?;
+        model.tried(&batch, tries, is_indivisible)?;
+        if options == WHOLE {
+            model.check_whole(&world.ghost.borrow(), &batch)?;
+        }
+        if let Some(last) = batch.events.last().filter(|_| options.contains("WITHPOSITION")) {
+            let got = read_positioned(&reply).map_err(answer::unreadable(&reply))?;
+            let ghost = world.ghost.borrow();
+            let is_right = got.map_or(ghost.removals.window().may_hide(last.position()), |it| {
+                (Some(it.time_ns), it.partition.get(), it.sequence)
+                    == (ghost.timeline().time_of(last.id), last.partition, last.sequence)
+            });
+            require(is_right, "group", "position", || {
+                format!("{got:?} for {:?}", last.position())
+            })?;
+        }
         for event in batch.events.iter().filter(|_| model.delay_ms > 0) {
             let appended_ns = world.ghost.borrow().timeline().time_of(event.id).unwrap_or(0);
             times::is_due(&self.seat.stage, appended_ns + model.delay_ms * 1_000_000)?;

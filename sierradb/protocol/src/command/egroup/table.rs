@@ -1,7 +1,7 @@
 //! The entries of `EGROUP` and its subcommands in the command table.
 
 use super::{EGroup, GroupCreate, GroupRead, GroupSeek, GroupUpdate, group};
-use crate::command::arguments::{BLOCK, COUNT, FROM, STREAM_ID};
+use crate::command::arguments::{BLOCK, COUNT, FROM, STREAM_ID, WHOLE, WITHPOSITION};
 use crate::command::escan::FIELDS;
 use crate::command::filter_options::FILTER;
 use crate::command::spec::{Argument, ArgumentKind as Kind, BASE, Flag, HELP, Spec};
@@ -118,7 +118,15 @@ pub(in crate::command) const SPEC: Spec = Spec {
             arity: -4,
             also_in: &["read", "blocking"],
             summary: "Takes the next batch of events of one partition, under a lease.",
-            arguments: &[GROUP, Argument::new("consumer", Kind::String), COUNT, BLOCK, FIELDS],
+            arguments: &[
+                GROUP,
+                Argument::new("consumer", Kind::String),
+                COUNT,
+                BLOCK,
+                WITHPOSITION,
+                WHOLE,
+                FIELDS,
+            ],
             parse_any: Some(GroupRead::parse),
             ..WRITES
         },

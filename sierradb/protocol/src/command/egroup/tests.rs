@@ -12,7 +12,7 @@ fn every_egroup_subcommand_round_trips() {
         "EGROUP LIST",
         "EGROUP CREATE g FROM LATEST LEASE 10000",
         "EGROUP CREATE g FROM MAP 1=5 2=7 LEASE 100 TRIES 3 NAME A OR PREFIX b- NOPAYLOAD",
-        "EGROUP READ g w COUNT 5 BLOCK 0 FIELDS 2 stream_id payload",
+        "EGROUP READ g w COUNT 5 BLOCK 0 WITHPOSITION WHOLE FIELDS 2 stream_id payload",
         "EGROUP ACK g 1 2 3",
         "EGROUP RELEASE g 1 2 3",
         "EGROUP PARK g 1 2 3 why",

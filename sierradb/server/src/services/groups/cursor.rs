@@ -68,7 +68,7 @@ impl Position {
         }
         self.failures = self.failures.saturating_add(1);
         self.failed_end = self.failed_end.max(batch.end);
-        if batch.events == 1 {
+        if batch.events == 1 || batch.is_indivisible {
             (self.has_failed_alone, self.alone_end) = (true, batch.end);
         }
     }
@@ -110,6 +110,9 @@ pub(super) struct Batch {
     /// The first sequence after the batch.
     pub(super) end: u64,
     pub(super) events: usize,
+    /// Whether the batch is one transaction that `WHOLE` keeps together, so that it fails like a single event.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(super) is_indivisible: bool,
     /// For the retry of a parked stream: the stream id, and the first version after the batch.
     pub(super) retry: Option<(String, u64)>,
 }

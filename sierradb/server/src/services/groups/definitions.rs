@@ -11,7 +11,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use sierradb::note::NoteStream;
 use sierradb::{EventRecord, Feature, ReadRange, Search};
-use sierradb_protocol::command::{AnyCommand, EGroup, GroupCreate};
+use sierradb_protocol::command::{AnyCommand, EGroup, GroupCreate, GroupRead};
 use sierradb_protocol::{GroupName, PartitionId, Refusal};
 use tokio::sync::Notify;
 use uuid::Uuid;
@@ -115,6 +115,16 @@ impl Definition {
 
     pub(super) fn lanes(&self) -> usize {
         self.create.lanes.into()
+    }
+
+    /// Refuses a read with `WHOLE` if this group can separate the streams of a transaction.
+    pub(super) fn admit(&self, read: &GroupRead) -> Result<(), Refusal> {
+        let option = match read.is_whole {
+            true if self.lanes() > 1 => "LANES",
+            true if self.settings().tries.is_some() => "TRIES",
+            _ => return Ok(()),
+        };
+        Err(Refusal::WholeInGroupWith { option })
     }
 
     /// Returns the lane of a stream. Saved positions depend on this hash, so it must never change.

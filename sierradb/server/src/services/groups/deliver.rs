@@ -9,8 +9,8 @@ use sierradb_io::{Mono, mutant, site};
 use sierradb_net::{Dialect, Encoder};
 use sierradb_protocol::command::GroupRead;
 use sierradb_protocol::limits::{EVENT_OVERHEAD_BYTES, SCAN_COUNT_DEFAULT};
-use sierradb_protocol::reply::GroupBatchView;
-use sierradb_protocol::{Delivery, PartitionId, StreamId};
+use sierradb_protocol::reply::{GroupBatchView, write_positioned};
+use sierradb_protocol::{Delivery, PartitionId, Sink, StreamId};
 
 use super::Groups;
 use super::cursor::{Batch, Cursor, Lease, Position};
@@ -23,6 +23,8 @@ use crate::base::errors;
 use crate::base::event::view;
 use crate::base::knobs::{GROUP_BATCH_MAX_BYTES, GROUP_SKIPS_UNSAVED};
 use crate::base::limits::GROUP_TICK;
+use crate::data::positions::position_at;
+use crate::data::whole::search_whole;
 
 /// Describes the events to read for one batch. The lane is reserved for this read until the plan is dropped.
 struct Plan<'a> {
@@ -38,6 +40,7 @@ struct Plan<'a> {
     /// The batch ends before this sequence.
     end: u64,
     max_events: usize,
+    is_whole: bool,
     /// The consumer's previous lease, if its batch is being redelivered.
     repeats: Option<Lease>,
 }
@@ -72,6 +75,7 @@ pub(super) async fn take(
     read: &GroupRead,
     dialect: Dialect,
 ) -> Result<Outcome, Fault> {
+    group.admit(read)?;
     // A new event gives every lane something to examine, so one request tries as many lanes as a partition has.
     for _ in 0..group.lanes() {
         let plan = lead
@@ -94,7 +98,7 @@ pub(super) async fn take(
                 lane: u8::try_from(plan.lane()).ok().filter(|_| group.lanes() > 1),
             };
             drop(plan);
-            return Ok(Outcome::Batch(encode(read, dialect, head, &found.events)));
+            return encode(service, read, dialect, head, &found.events).await.map(Outcome::Batch);
         }
     }
     Ok(Outcome::NotYet)
@@ -135,12 +139,25 @@ fn plan<'a>(
     let position = *cursor.track(retry.as_ref().map(|(stream, _)| stream.as_str()));
     let track_end = if retry.is_some() { cursor.position.next } else { u64::MAX };
     let asked = usize::try_from(read.count.map_or(SCAN_COUNT_DEFAULT, u64::from)).unwrap_or(1);
+    let asked = if position.failures > 0 { 1 } else { asked };
     let (end, max_events) = match &repeats {
         Some(lease) => (lease.batch.end, lease.batch.events.min(asked)),
-        None => (track_end, if position.failures > 0 { 1 } else { asked }),
+        None => (track_end, asked),
     };
     cursor.is_busy = true;
-    Some(Plan { service, lead, group, partition, nth, position, retry, end, max_events, repeats })
+    Some(Plan {
+        service,
+        lead,
+        group,
+        partition,
+        nth,
+        position,
+        retry,
+        end,
+        max_events,
+        is_whole: read.is_whole,
+        repeats,
+    })
 }
 
 impl Plan<'_> {
@@ -158,7 +175,19 @@ impl Plan<'_> {
                 end: self.end - 1,
                 ..range(next, self.max_events * self.group.lanes())
             };
-            return Ok(self.select(database.search(self.partition, search, range).await?));
+            return Ok(self.select(match self.is_whole {
+                true => {
+                    Box::pin(search_whole(
+                        &self.service.io,
+                        database,
+                        self.partition,
+                        search,
+                        range,
+                    ))
+                    .await?
+                }
+                false => database.search(self.partition, search, range).await?,
+            }));
         };
         let version = version + u64::from(mutant!(self.service.io, retry_skips_event));
         let batch = Batch { end: next, retry: Some((stream.clone(), version)), ..Batch::default() };
@@ -180,7 +209,9 @@ impl Plan<'_> {
     /// Keeps the matches that are due and belong to the lane, up to the size of the batch.
     fn select(&self, matches: Matches) -> PlannedEvents {
         let Matches { mut events, append_times_ns: times, next, .. } = matches;
-        let mut end = next.min(self.end);
+        // The rest of a transaction can lie beyond the batch that is delivered again.
+        let mut end =
+            next.min(self.end).max(events.last().map_or(0, |it| it.partition_sequence + 1));
         let mut cut = |events: &mut Vec<EventRecord>, len: usize| {
             end = events.get(len).map_or(end, |it| it.partition_sequence);
             events.truncate(len);
@@ -245,6 +276,9 @@ impl Plan<'_> {
         };
         let sequence = first.partition_sequence;
         (found.batch.first, found.batch.events) = (Some(sequence), found.events.len());
+        found.batch.is_indivisible = self.is_whole
+            && self.retry.is_none()
+            && found.events.last().is_some_and(|it| it.transaction_id == first.transaction_id);
         if self.position.has_failed_before(sequence) {
             // The events that failed are done, trimmed, or no longer match after an erasure. Their failures must not
             // cause the next event's stream to be parked.
@@ -331,16 +365,32 @@ impl EventVisitor for Waiting<'_> {
     }
 }
 
-fn encode(
+async fn encode(
+    service: &Groups,
     read: &GroupRead,
     dialect: Dialect,
     head: GroupBatchView,
     events: &[EventRecord],
-) -> Bytes {
+) -> Result<Bytes, Fault> {
     let size: usize = events.iter().map(|it| it.data_len() + EVENT_OVERHEAD_BYTES).sum();
     let mut bytes = BytesMut::with_capacity(size);
-    let mut sink = Encoder::new(&mut bytes, dialect);
-    head.write(&mut sink, |sink| events.iter().for_each(|it| view(it).write(read.fields, sink)));
-    drop(sink);
-    bytes.freeze()
+    if let Some(last) = events.last().filter(|_| read.with_position) {
+        let position = position_at(&service.database, last.partition_id, last.partition_sequence);
+        let position = Box::pin(position).await.map_err(errors::of_read)?;
+        write_positioned(&mut Encoder::new(&mut bytes, dialect), position, |sink| {
+            write(sink, read, head, events)
+        });
+    } else {
+        write(&mut Encoder::new(&mut bytes, dialect), read, head, events);
+    }
+    Ok(bytes.freeze())
+}
+
+fn write<S: Sink + ?Sized>(
+    sink: &mut S,
+    read: &GroupRead,
+    head: GroupBatchView,
+    events: &[EventRecord],
+) {
+    head.write(sink, |sink| events.iter().for_each(|it| view(it).write(read.fields, sink)));
 }

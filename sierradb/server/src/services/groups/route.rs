@@ -150,6 +150,7 @@ impl Route<'_> {
         received: Mono,
         closed: &Shutdown,
     ) -> Result<Option<Bytes>, Refusal> {
+        self.group.admit(read)?;
         let (service, command) = (self.service, EGroup::Read(read.clone()));
         let (io, _blocked) = (&service.io, read.block_ms.map(|_| service.metrics.block()));
         let left = || time_left(io, read.block_ms, received).unwrap_or_default();

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use sierradb_protocol::Value;
-use sierradb_protocol::reply::{GroupBatch, GroupInfo};
+use sierradb_protocol::reply::{GroupBatch, GroupInfo, read_positioned};
 
 use crate::resp::Client;
 use crate::wire::groups::{append, drain, parked, read, request, sequences, start};
@@ -188,5 +188,24 @@ fn existing_workers_may_fail_events_but_not_change_their_group() {
         operator.fails("EGROUP SEEK g FROM 0 ALL", "NOPERM");
         operator.fails("EGROUP SEEK all FROM 0 PREFIX a", "NOPERM");
         operator.ok("EGROUP SEEK g FROM 0 PREFIX ab");
+    }
+}
+
+#[test]
+fn whole_batches_keep_transactions_together_also_after_failures() {
+    let (_server, mut client) = start("", "");
+    let writes = [(); 2].map(|()| client.store("EWRITE * WITHPOSITION KEY k EVENT a E EVENT b E"));
+    assert_eq!(sequences(&read(&mut client, "w COUNT 1").unwrap()), [0]);
+    for tries in 1..=3 {
+        let batch = read(&mut client, "w COUNT 3 WHOLE WITHPOSITION").unwrap();
+        assert_eq!((sequences(&batch), batch.next, batch.tries), (vec![0, 1], 2, tries));
+        assert_eq!(batch.position.unwrap(), read_positioned(&writes[0]).unwrap().unwrap());
+        client.ok(&request("FAIL", &batch, "* 0"));
+    }
+    assert!(matches!(client.call("EGROUP READ g w FIELDS 1 stream_id WHOLE"), Value::Map(_)));
+    for (change, option) in [("UPDATE g TRIES 9", "TRIES"), ("SEEK g FROM LATEST LANES 2", "LANES")]
+    {
+        client.ok(&format!("EGROUP {change}"));
+        assert!(client.refused("EGROUP READ g w WHOLE").contains(&format!("has {option}")));
     }
 }
