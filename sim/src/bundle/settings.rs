@@ -57,6 +57,10 @@ impl Bundle {
             .map(|it| format!("append.max_transaction_bytes = {it}"));
         let taken = text.lines().filter(|line| REPLAYED.iter().any(|it| line.starts_with(it)));
         let taken = taken.filter(|line| !line.starts_with("append.max_transaction_bytes"));
+        let is_implied = |line: &str| {
+            self.key_rule() == KeyRule::Single && line.starts_with("append.strict_keys")
+        };
+        let taken = taken.filter(|line| !is_implied(line));
         configured(
             taken.chain(manifest.as_deref()).chain([own.as_str()]).collect::<Vec<_>>().join("\n"),
         )

@@ -11,7 +11,7 @@ use super::ahead::{self, Ahead};
 use super::plan::Reader;
 use crate::base::errors;
 use crate::base::knobs::ORDERED_READS_AT_ONCE;
-use crate::data::positions::boundary;
+use crate::data::positions::{boundary, position_at};
 
 /// Returns one read source per partition, each starting at the sequence that `cursor` stores for that partition.
 pub(super) async fn sources_at(reader: &Reader, cursor: &Cursor) -> Result<Sources, Refusal> {
@@ -60,14 +60,17 @@ pub(super) async fn sources_in_order(
     });
     // Corruption can hide the newest events, so its error takes precedence over the refusal.
     let sources = sources.await?;
-    match start {
-        AllStart::Position(position)
-            if position.time_ns > horizon.time_ns
-                || position.sequence >= end_of(position.partition) =>
-        {
-            Err(Refusal::PositionAhead { position })
-        }
-        AllStart::Position(_) | AllStart::Latest => Ok(sources),
+    let AllStart::Position(position) = start else { return Ok(sources) };
+    if position.time_ns > horizon.time_ns || position.sequence >= end_of(position.partition) {
+        return Err(Refusal::PositionAhead { position });
+    }
+    // After a restore or an import, another event can have the same sequence.
+    match position_at(store, position.partition, position.sequence)
+        .await
+        .map_err(errors::of_read)?
+    {
+        Some(stored) if stored != position => Err(Refusal::PositionAhead { position }),
+        Some(_) | None => Ok(sources),
     }
 }
 

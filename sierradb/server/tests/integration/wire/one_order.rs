@@ -251,3 +251,12 @@ fn the_newest_match_is_found_quickly_however_old_and_dense_the_matches_are() {
         }
     }
 }
+
+#[test]
+fn a_position_is_refused_if_another_event_has_its_sequence() {
+    let [(_other, mut earlier), (_server, mut client)] = [connected(), connected()];
+    let foreign = earlier.store("EWRITE * WITHPOSITION EVENT s E");
+    let foreign = crate::resp::text(&crate::resp::get(&foreign, "position"));
+    client.store("EAPPEND s E");
+    client.fails(&format!("EALL {foreign} ORDERED"), "INVALIDARG the position");
+}
