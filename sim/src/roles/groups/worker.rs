@@ -200,12 +200,6 @@ impl Client<'_> {
                         model.not_finished(batch, next);
                     }
                 }
-                Value::Error { code: ErrorCode::InvalidArg, .. }
-                    if matches!(subcommand, "PARK" | "FAIL")
-                        && batch
-                            .events
-                            .iter()
-                            .any(|it| it.sequence == next && model.may_be_skipped(it)) => {}
                 reply => unexpected(subcommand, reply)?,
             }
             break;

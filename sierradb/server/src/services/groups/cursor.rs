@@ -89,8 +89,9 @@ pub(super) struct Park {
     pub(super) version: u64,
     pub(super) reason: String,
     pub(super) is_retrying: bool,
-    /// Whether `REVISIT` began the retry, so that one failure parks the stream again.
-    #[serde(default, skip_serializing_if = "is_default")]
+    /// Whether `REVISIT` began the retry, so that one failure parks the stream again. `is_retrying` follows only
+    /// once an event is done, so a poison event leaves nothing to save.
+    #[serde(skip)]
     pub(super) is_revisited: bool,
 }
 
@@ -202,6 +203,12 @@ pub(super) struct Cursor {
     /// Since when the parked streams have waited for the next round of `REVISIT`.
     #[serde(skip)]
     rests_since: Option<Mono>,
+    /// After a revisit has failed, the main track goes first up to this sequence, or up to the end of the log.
+    #[serde(skip)]
+    main_first_until: u64,
+    /// The number of events worth reading, if `DELAY` has recently cut a batch short.
+    #[serde(skip)]
+    pub(super) due_estimate: Option<usize>,
 }
 
 impl Cursor {
@@ -241,11 +248,16 @@ impl Cursor {
         let is_due = has_failed_alone
             && (self.is_revisit(batch) || tries.is_some_and(|it| failures >= it.get()))
             && (batch.retry.is_some() || self.parks.len() < PARKED_MAX);
-        is_due.then(|| format!("failed {failures} tries"))
+        is_due.then(|| match batch.stream().and_then(|it| self.parks.get(it)) {
+            Some(park) if !park.is_retrying && batch.first == Some(park.position.next) => {
+                park.reason.clone()
+            }
+            _ => format!("failed {failures} tries"),
+        })
     }
 
     /// Retries the parked streams if they have waited for `pause`, and returns whether it did. The pause begins once the
-    /// previous round is over, because retries take precedence and could otherwise starve all other streams.
+    /// previous round is over, so that the first streams cannot starve the last ones.
     pub(super) fn revisit(&mut self, now: Mono, pause: Duration) -> bool {
         if self.parks.values().all(|it| it.is_retrying)
             || self.parks.values().any(|it| it.is_revisited)
@@ -257,9 +269,8 @@ impl Cursor {
             return false;
         }
         self.rests_since = None;
-        for (stream, park) in self.parks.iter_mut().filter(|(_, it)| !it.is_retrying) {
-            (park.is_retrying, park.is_revisited) = (true, true);
-            self.changed.insert(stream.clone());
+        for park in self.parks.values_mut().filter(|it| !it.is_retrying) {
+            park.is_revisited = true;
         }
         true
     }
@@ -288,7 +299,16 @@ impl Cursor {
     pub(super) fn retrying(&self) -> Option<(&String, &Park)> {
         // `RETRY … FROM` can move a stream's position ahead of the main position. Its retry then waits until the main
         // position has caught up, so that the skipped events are not delivered.
-        self.parks.iter().find(|(_, it)| it.is_retrying && it.position.next <= self.position.next)
+        self.parks.iter().find(|(_, it)| {
+            (it.is_retrying || it.is_revisited) && it.position.next <= self.position.next
+        })
+    }
+
+    /// Returns the parked stream whose turn it is, or `None` for the main track, which has events to deliver before `end`.
+    pub(super) fn next_track(&mut self, end: u64) -> Option<String> {
+        self.main_first_until = self.main_first_until.min(end);
+        let (stream, park) = self.retrying()?;
+        (!park.is_revisited || self.main_first_until <= self.position.next).then(|| stream.clone())
     }
 
     /// Marks the events of `batch` before `next` as done.
@@ -296,7 +316,11 @@ impl Cursor {
         let Some((stream, end_version)) = &batch.retry else {
             return self.position.advance_in(batch, next);
         };
-        if let Some(park) = self.park_mut(stream) {
+        let moves = |it: &Park| next > it.position.next || next >= batch.end;
+        if self.parks.get(stream).is_some_and(moves)
+            && let Some(park) = self.park_mut(stream)
+        {
+            park.is_retrying = true;
             park.position.advance_in(batch, next);
             if next >= batch.end {
                 park.version = park.version.max(*end_version);
@@ -323,8 +347,16 @@ impl Cursor {
             is_retrying: false,
             is_revisited: false,
         };
+        let revisited = self.parks.get(stream).filter(|it| it.is_revisited);
+        if revisited.is_some() {
+            self.main_first_until = u64::MAX;
+        }
+        if revisited.is_none_or(|it| {
+            it.is_retrying || it.position.next != sequence || it.reason != park.reason
+        }) {
+            self.changed.insert(stream.to_owned());
+        }
         self.parks.insert(stream.to_owned(), park);
-        self.changed.insert(stream.to_owned());
     }
 
     /// Returns a stream's parked state for modification, and marks it for saving.

@@ -17,7 +17,7 @@ use super::cursor::{Batch, Cursor, Lease, Position};
 use super::definitions::Definition;
 use super::lead::{Lead, no_cursor};
 use super::message::{Fault, Outcome};
-use super::offer::{due_ns, has_work, is_free};
+use super::offer::{delay_left, due_ns, has_work, is_free};
 use super::state::GroupState;
 use crate::base::errors;
 use crate::base::event::view;
@@ -53,7 +53,7 @@ struct PlannedEvents {
     batch: Batch,
     /// For the retry of a parked stream: whether the stream has no further events before `Plan::end`.
     is_complete: bool,
-    /// The append time of the event after the batch, if `DELAY` holds it back.
+    /// The append time of the lane's first event that `DELAY` holds back.
     delayed_ns: Option<u64>,
 }
 
@@ -133,16 +133,20 @@ fn plan<'a>(
     let repeats = cursor.take_back(now);
     let stream = match &repeats {
         Some(lease) => lease.batch.stream().map(str::to_owned),
-        None => cursor.retrying().map(|(stream, _)| stream.clone()),
+        None if delay_left(service, group, cursor).is_some() => cursor.next_track(0),
+        None => cursor.next_track(feed.watermark(partition)),
     };
+    // A revisit begins with one event, so that its first failure is conclusive.
+    let is_probe =
+        stream.as_ref().and_then(|it| cursor.parks.get(it)).is_some_and(|it| !it.is_retrying);
     let retry = stream.and_then(|it| cursor.parks.get(&it).map(|park| (it, park.version)));
     let position = *cursor.track(retry.as_ref().map(|(stream, _)| stream.as_str()));
     let track_end = if retry.is_some() { cursor.position.next } else { u64::MAX };
     let asked = usize::try_from(read.count.map_or(SCAN_COUNT_DEFAULT, u64::from)).unwrap_or(1);
-    let asked = if position.failures > 0 { 1 } else { asked };
+    let asked = if position.failures > 0 || is_probe { 1 } else { asked };
     let (end, max_events) = match &repeats {
         Some(lease) => (lease.batch.end, lease.batch.events.min(asked)),
-        None => (track_end, asked),
+        None => (track_end, cursor.due_estimate.map_or(asked, |it| it.min(asked))),
     };
     cursor.is_busy = true;
     Some(Plan {
@@ -171,10 +175,14 @@ impl Plan<'_> {
         let range = |start, count| ReadRange { max_bytes, ..ReadRange::from(start, count) };
         let next = self.position.next;
         let Some((stream, version)) = &self.retry else {
-            let range = ReadRange {
-                end: self.end - 1,
-                ..range(next, self.max_events * self.group.lanes())
+            let count = match self.group.lanes() {
+                // Any number of events of other lanes can lie between those of a batch that is delivered again.
+                2.. if self.repeats.is_some() => {
+                    usize::try_from(self.end - next).unwrap_or(usize::MAX)
+                }
+                lanes => self.max_events * lanes,
             };
+            let range = ReadRange { end: self.end - 1, ..range(next, count) };
             return Ok(self.select(match self.is_whole {
                 true => {
                     Box::pin(search_whole(
@@ -208,25 +216,23 @@ impl Plan<'_> {
 
     /// Keeps the matches that are due and belong to the lane, up to the size of the batch.
     fn select(&self, matches: Matches) -> PlannedEvents {
-        let Matches { mut events, append_times_ns: times, next, .. } = matches;
+        let Matches { mut events, append_times_ns: mut times, next, .. } = matches;
         // The rest of a transaction can lie beyond the batch that is delivered again.
         let mut end =
             next.min(self.end).max(events.last().map_or(0, |it| it.partition_sequence + 1));
-        let mut cut = |events: &mut Vec<EventRecord>, len: usize| {
-            end = events.get(len).map_or(end, |it| it.partition_sequence);
-            events.truncate(len);
-        };
+        if self.group.lanes() > 1 {
+            let is_own = |it: &EventRecord| self.group.lane_of(&it.stream_id) == self.lane();
+            (events, times) = events.into_iter().zip(times).filter(|(it, _)| is_own(it)).unzip();
+        }
         let mut due = due_ns(self.service, self.group)
             .map_or(events.len(), |due| times.partition_point(|it| *it <= due));
         if due > 0 && mutant!(self.service.io, delay_tests_first_event) {
             due = events.len();
         }
-        cut(&mut events, due);
-        if self.group.lanes() > 1 {
-            events.retain(|it| self.group.lane_of(&it.stream_id) == self.lane());
-            cut(&mut events, self.max_events);
-        }
-        let delayed_ns = times.get(due).copied().filter(|_| events.is_empty());
+        let len = if self.is_whole { due } else { due.min(self.max_events) };
+        end = events.get(len).map_or(end, |it| it.partition_sequence);
+        events.truncate(len);
+        let delayed_ns = times.get(due).copied();
         PlannedEvents {
             events,
             batch: Batch { end, ..Batch::default() },
@@ -261,7 +267,11 @@ impl Plan<'_> {
         if settings.is_paused || *cursor.track(found.batch.stream()) != self.position {
             return Ok(Leasing::Passed);
         }
-        cursor.delayed_ns = found.delayed_ns;
+        cursor.delayed_ns = found.delayed_ns.filter(|_| found.events.is_empty());
+        cursor.due_estimate = match found.delayed_ns {
+            Some(_) => Some(2 * found.events.len() + 4),
+            None => cursor.due_estimate.and_then(|it| it.checked_mul(4)),
+        };
         if self.retry.is_none()
             && !cursor.parks.is_empty()
             && !mutant!(service.io, parked_stream_delivered)

@@ -117,7 +117,7 @@ impl Leader<'_> {
             }
             let batch = self.batch_of(cursor, delivery)?;
             let event = event.as_ref().filter(|it| self.is_pending(cursor, lane, &batch, it));
-            let event = event.ok_or(Refusal::NotInBatch { sequence })?;
+            let event = event.ok_or_else(|| not_pending(cursor, &batch, delivery, sequence))?;
             if !is_parked && cursor.parks.len() >= PARKED_MAX {
                 return Err(Refusal::TooManyParked { partition, limit: PARKED_MAX });
             }
@@ -163,7 +163,7 @@ impl Leader<'_> {
             let mut batch = self.batch_of(cursor, delivery)?;
             let event = event.as_ref().filter(|it| self.is_pending(cursor, lane, &batch, it));
             if let (Some(sequence), None) = (sequence, event) {
-                return Err(Refusal::NotInBatch { sequence });
+                return Err(not_pending(cursor, &batch, delivery, sequence));
             }
             if let Some(sequence) = event.map(|it| it.partition_sequence) {
                 cursor.advance(&batch, sequence);
@@ -203,6 +203,17 @@ impl Leader<'_> {
             );
         }
         Ok(Outcome::Done)
+    }
+}
+
+/// Refuses a `sequence` that is not pending in `batch`. The worker has made no mistake if `RETRY … FROM` has skipped the
+/// event, so it must then get the error after which it reads again.
+fn not_pending(cursor: &mut Cursor, batch: &Batch, delivery: Delivery, sequence: u64) -> Refusal {
+    match batch.retry.is_some() && sequence < cursor.track(batch.stream()).next {
+        true => {
+            Refusal::DeliveryExpired { partition: delivery.partition, delivery: delivery.number }
+        }
+        false => Refusal::NotInBatch { sequence },
     }
 }
 

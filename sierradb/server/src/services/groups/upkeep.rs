@@ -116,7 +116,7 @@ fn revisit(service: &Groups, lead: &Lead) {
         if is_due {
             group.changed.notify_waiters();
         }
-        is_due
+        false // a revisit is saved only once it makes progress
     });
 }
 

@@ -209,3 +209,25 @@ fn whole_batches_keep_transactions_together_also_after_failures() {
         assert!(client.refused("EGROUP READ g w WHOLE").contains(&format!("has {option}")));
     }
 }
+
+#[test]
+fn a_second_read_returns_the_same_batch_of_a_sparse_lane() {
+    let (_server, mut client) = start("LANES 2", &format!("{}bcdef", "a".repeat(60)));
+    for worker in ["w1", "w2"] {
+        let [first, again] = [(); 2].map(|()| sequences(&read(&mut client, worker).unwrap()));
+        assert_eq!(first, again);
+    }
+}
+
+#[test]
+fn a_worker_is_told_to_read_again_if_an_operator_has_skipped_its_event() {
+    let (_server, mut client) = start("", "aa");
+    let batch = read(&mut client, "w").unwrap();
+    client.ok(&request("PARK", &batch, "0 why"));
+    client.call("EGROUP RETRY g");
+    let batch = read(&mut client, "drainer").unwrap();
+    client.call("EGROUP RETRY g 0 a FROM 1");
+    client.fails(&request("PARK", &batch, "0 why"), "NOTFOUND delivery");
+    client.fails(&request("FAIL", &batch, "0 0"), "NOTFOUND delivery");
+    assert_eq!(drain(&mut client), [1]);
+}

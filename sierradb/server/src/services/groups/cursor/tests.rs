@@ -88,3 +88,27 @@ fn the_pause_of_revisit_begins_once_the_previous_round_is_over() {
     park(&mut cursor, "b");
     assert_eq!([21, 25, 26].map(|it| cursor.revisit(at(it), pause)), [false, false, true]);
 }
+
+#[test]
+fn a_failed_revisit_changes_no_saved_park_and_lets_the_main_track_catch_up() {
+    let mut cursor = Cursor::at(0);
+    cursor.park(&Batch::default(), "a", 0, 0, "why".into());
+    cursor.park(&Batch::default(), "b", 0, 1, "why".into());
+    cursor.take_changed();
+    assert!(cursor.revisit(at(0), Duration::ZERO));
+    assert_eq!(cursor.next_track(9).as_deref(), Some("a"));
+    let batch = Batch {
+        first: Some(0),
+        end: 1,
+        events: 1,
+        retry: Some(("a".into(), 1)),
+        ..Batch::default()
+    };
+    cursor.advance(&batch, 0);
+    cursor.fail(&batch);
+    let reason = cursor.gives_up(&batch, None).unwrap();
+    cursor.park(&batch, "a", 0, 0, reason);
+    assert_eq!((cursor.take_changed().len(), cursor.next_track(9)), (0, None));
+    cursor.position.advance(9);
+    assert_eq!(cursor.next_track(20).as_deref(), Some("b"));
+}
