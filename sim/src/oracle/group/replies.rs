@@ -62,10 +62,11 @@ impl GroupModel {
     /// Fails if its last transaction has a match after the batch.
     pub fn check_whole(&self, ghost: &Ghost, batch: &Batch) -> Checked {
         let last = batch.events.last().filter(|it| !self.may_be_retried(&stream_of(it)));
-        let Some(last) = last.and_then(|it| ghost.events().get(&it.id)) else { return Ok(()) };
+        let Some(last) = last else { return Ok(()) };
+        // Within a partition, the append time identifies a transaction.
         let mut rest = ghost
             .events_from(batch.partition, batch.next)
-            .take_while(|it| it.transaction_id == last.transaction_id);
+            .take_while(|it| ghost.timeline().time_of(it.id) == ghost.timeline().time_of(last.id));
         let missing = rest.find(|it| !self.may_be_done(ghost, it)).map(|it| it.sequence);
         require(missing.is_none(), "group", "split", || {
             format!("delivery {:#x} lacks {missing:?}", batch.number)
