@@ -1,4 +1,5 @@
 //! Checks, after the faults, that neither a worker that has hung up nor a crash makes an idle group wait for its lease.
+//! A group that has delivered again must wait, even if its lease was shortened since.
 
 use sierradb_io::Prng;
 use sierradb_protocol::Value;
@@ -52,6 +53,15 @@ pub(super) async fn check(seat: &Seat, draw: &mut Prng) -> Checked {
     if info(&mut link, &group).await.is_none_or(|it| waits(&it)) || is_disturbed() {
         return Ok(());
     }
+    let is_leased = draw.chance(1, 2);
+    if is_leased {
+        seat.append(&mut link, 0, 0).await?;
+        let Some(Value::Map(_)) = link.ask_line(&format!("EGROUP READ {group} worker")).await
+        else {
+            return Ok(());
+        };
+        link.ask_line(&format!("EGROUP UPDATE {group} LEASE 100")).await;
+    }
     let (_turn, number) = (seat.fleet().turn().await, seat.fleet().member(draw.next_u64()));
     seat.fleet().machine(number).stop(Halt::Kill).await;
     seat.fleet().machine(number).start();
@@ -59,6 +69,10 @@ pub(super) async fn check(seat: &Seat, draw: &mut Prng) -> Checked {
     let Some(mut link) = seat.connect_any(draw).await else { return Ok(()) };
     let Some(after) = info(&mut link, &group).await else { return Ok(()) };
     seat.stage.count("groups: idle crashes");
+    if is_leased {
+        let is_held = waits(&after) || after.partitions.iter().any(|it| it.consumer.is_some());
+        return require(is_held, "group", "lease-forgotten", || format!("{after:?}"));
+    }
     require(!waits(&after), "group", "idle-waits", || format!("{after:?}"))
 }
 
