@@ -7,6 +7,7 @@ use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::future::try_join_all;
 use futures_util::stream::FuturesUnordered;
+use sierradb::Feature;
 use sierradb_io::{Mono, NodeId, Shutdown, mutant, site};
 use sierradb_net::Dialect;
 use sierradb_protocol::command::{AnyCommand, EGroup, GroupRead};
@@ -25,8 +26,6 @@ use crate::data::coordinator::{self, Destination, Failure, RetryPolicy};
 /// events but yielded no batch.
 const OFFERS_PER_PAUSE: u32 = 64;
 const RETRY: RetryPolicy = RetryPolicy { pause: GROUP_LEADER_WAIT, tries_at_shutdown: true };
-/// The error of a leader that cannot parse a request. Nodes of other releases recognise it by this text.
-const NOT_UNDERSTOOD: &str = "the leader does not understand this request";
 
 /// Routes one client's requests for one group to the bucket leaders.
 #[derive(Clone, Copy)]
@@ -269,16 +268,27 @@ impl Route<'_> {
         let Some(peer) = node else {
             return serve::run(self.service, self.group, bucket_id, command, self.dialect).await;
         };
+        if is_newer_than_0_6(command)
+            && let Some(node) = self.service.database.node()
+            && !node.is_supported_by(peer, Feature::GroupSettings)
+        {
+            // If no connected node is older, this one is merely unreachable.
+            return Err(match node.check_support(Feature::GroupSettings) {
+                Ok(()) => Fault::NotLeader,
+                Err(_) => Refusal::OldGroupLeader { bucket: bucket_id }.into(),
+            });
+        }
         let args = AnyCommand::from(command.clone()).to_args();
         let is_resp3 = self.dialect == Dialect::Resp3;
         let request = Request::Run { group: self.id(), bucket_id, args, is_resp3 };
-        match ask(self.service, peer, &request).await {
-            Err(Fault::Refused(_, text)) if text.contains(NOT_UNDERSTOOD) => {
-                Err(Refusal::OldGroupLeader { bucket: bucket_id }.into())
-            }
-            outcome => outcome,
-        }
+        ask(self.service, peer, &request).await
     }
+}
+
+/// Returns whether 0.6.0 cannot parse `command`. Such a leader would report an internal error.
+fn is_newer_than_0_6(command: &EGroup) -> bool {
+    matches!(command, EGroup::Fail { .. } | EGroup::Resume(_))
+        || matches!(command, EGroup::Read(it) if it.is_whole || it.with_position)
 }
 
 /// Asks the connected nodes to refresh their group definitions, and waits at most `GROUP_TICK` for their replies.
@@ -316,7 +326,7 @@ async fn run_encoded(service: &Groups, request: &[u8]) -> Result<Outcome, Fault>
         }
         Request::Run { group, bucket_id, args, is_resp3 } => {
             let Ok(AnyCommand::EGroup(command)) = AnyCommand::from_args(&args) else {
-                return Err(errors::internal(NOT_UNDERSTOOD).into());
+                return Err(errors::internal("the leader does not understand this request").into());
             };
             let dialect = if is_resp3 { Dialect::Resp3 } else { Dialect::Resp2 };
             serve::run(service, &*find(group).await?, bucket_id, &command, dialect).await
