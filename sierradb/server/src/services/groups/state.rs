@@ -134,6 +134,8 @@ mod tests {
         assert_eq!((state.relax(100), state.lease_ms), (true, 100));
         assert!(state.is_claimed(1, 100) && !state.is_claimed(1, 101));
         let revision = state.revision;
+        state.open(100);
+        assert!(state.is_claimed(1, 100) && state.revision == revision);
         state.open(101);
         assert!(!state.is_claimed(1, 101) && state.revision != revision);
     }

@@ -74,6 +74,31 @@ fn after_a_crash_only_a_group_with_a_recent_delivery_waits_until_it_is_resumed()
     let info = call(&unit, "EGROUP INFO busy");
     assert!(info.list("partitions").iter().any(|it| it.number("resumes_in") > 3_000_000));
     unit.logs("sierradb group resume");
+    unit.logs("groups=1");
     call(&unit, "EGROUP RESUME busy");
     assert_eq!(call(&unit, "EGROUP READ busy other").list("events").len(), 2);
+}
+
+#[test]
+fn the_log_reports_the_first_of_repeated_failures_and_a_star_in_the_filter_of_a_seek() {
+    let unit = Unit::new(&[], &[]).started();
+    call(&unit, "EAPPEND s E");
+    call(&unit, "EGROUP CREATE g FROM 0 LEASE 3600000");
+    for _ in 0..3 {
+        end(&unit, "FAIL", "g", &read(&unit, "g w"), "* 0");
+    }
+    call(&unit, "EGROUP SEEK g FROM 0 PREFIX order-*");
+    unit.logs("PREFIX has no wildcards");
+    assert_eq!(unit.log().matches("a worker failed to handle an event").count(), 1);
+}
+
+#[test]
+fn a_group_can_be_deleted_through_another_node_right_after_its_creation() {
+    let [_first, second, third] = grown(&[]);
+    // Both nodes must know that the cluster has groups.
+    call(&third, "EGROUP CREATE other FROM 0");
+    for _ in 0..10 {
+        assert_eq!(call(&second, "EGROUP CREATE g FROM 0"), Reply::Text(b"OK".into()));
+        assert_eq!(call(&third, "EGROUP DELETE g"), Reply::Number(1));
+    }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use sierradb_protocol::Value;
 use sierradb_protocol::reply::{GroupBatch, GroupInfo, read_positioned};
 
-use crate::resp::Client;
+use crate::resp::{Client, text};
 use crate::wire::groups::{append, drain, parked, read, request, sequences, start};
 use crate::wire::harness::{connected_with, timed};
 
@@ -230,4 +230,50 @@ fn a_worker_is_told_to_read_again_if_an_operator_has_skipped_its_event() {
     client.fails(&request("PARK", &batch, "0 why"), "NOTFOUND delivery");
     client.fails(&request("FAIL", &batch, "0 0"), "NOTFOUND delivery");
     assert_eq!(drain(&mut client), [1]);
+}
+
+#[test]
+fn each_new_option_enables_the_feature_and_only_lanes_add_a_field_to_batches() {
+    for (option, has_lane) in [("DELAY 1", false), ("REVISIT 1000", false), ("LANES 2", true)] {
+        let (_server, mut client) = start(option, "a");
+        assert!(client.info("server", "features").contains("group-settings"), "{option}");
+        let Value::Map(fields) = client.call("EGROUP READ g w BLOCK 0") else { panic!("no batch") };
+        assert_eq!(fields.iter().any(|(name, _)| text(name) == "lane"), has_lane, "{option}");
+    }
+}
+
+#[test]
+fn a_retry_batch_refuses_to_park_another_stream_and_cuts_a_long_reason_between_characters() {
+    let (_server, mut client) = start("LEASE 600000", "aba");
+    let batch = read(&mut client, "w").unwrap();
+    client.ok(&request("PARK", &batch, "0 why"));
+    assert_eq!(drain(&mut client), [1]);
+    client.call("EGROUP RETRY g");
+    let batch = read(&mut client, "w").unwrap();
+    client.ok(&request("ACK", &batch, 1));
+    client.fails(&request("PARK", &batch, "1 why"), "INVALIDARG sequence 1 is not");
+    client.ok(&request("PARK", &batch, format!("2 {}", "€".repeat(334))));
+    assert_eq!(parked(&mut client), [("a".into(), 1, "€".repeat(333))]);
+}
+
+#[test]
+fn the_failure_of_a_batch_that_can_be_split_parks_no_stream() {
+    for arguments in ["w COUNT 2", "w WHOLE"] {
+        let (_server, mut client) = start("LEASE 600000", "");
+        client.store("EWRITE * KEY k EVENT a E EVENT b E");
+        append(&mut client, "c");
+        let batch = read(&mut client, arguments).unwrap();
+        client.ok(&request("FAIL", &batch, "* 0"));
+        client.ok("EGROUP UPDATE g TRIES 1");
+        assert_eq!(sequences(&read(&mut client, "w").unwrap()), [0], "{arguments}");
+    }
+}
+
+#[test]
+fn no_group_can_be_created_once_all_lanes_of_the_database_are_taken() {
+    let (_server, mut client) = connected_with("[bucket]\ncount = 4\n[partition]\ncount = 4096");
+    for nth in 0..256 {
+        client.ok(&format!("EGROUP CREATE g{nth} FROM 0"));
+    }
+    client.fails("EGROUP CREATE h FROM 0", "INVALIDARG this database has its limit of 256 groups");
 }

@@ -112,3 +112,15 @@ fn a_failed_revisit_changes_no_saved_park_and_lets_the_main_track_catch_up() {
     cursor.position.advance(9);
     assert_eq!(cursor.next_track(20).as_deref(), Some("b"));
 }
+
+#[test]
+fn used_up_tries_park_a_stream_only_below_the_limit_of_parked_streams() {
+    for (parked, expected) in [(PARKED_MAX - 1, Some("failed 1 tries")), (PARKED_MAX, None)] {
+        let (mut cursor, batch) = (Cursor::at(0), Batch { end: 2, events: 1, ..Batch::default() });
+        for stream in 0..parked {
+            cursor.park(&batch, &stream.to_string(), 0, 0, String::new());
+        }
+        cursor.fail(&batch);
+        assert_eq!(cursor.gives_up(&batch, NonZeroU32::new(1)).as_deref(), expected);
+    }
+}
