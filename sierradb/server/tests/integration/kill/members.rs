@@ -183,3 +183,19 @@ fn a_joining_node_adopts_the_single_key_rule() {
     assert_eq!(ask(second.addr, "EWRITTEN w").text("partition_key"), key);
     assert_eq!(ask(second.addr, "EWRITE * EVENT b E EVENT c E").text("partition_key"), key);
 }
+
+#[test]
+fn a_first_node_keeps_strict_keys_off_and_records_its_key_rule_for_backups() {
+    let site = Site::new();
+    let settings = [
+        FIRST,
+        ("SIERRA_REPLICATION_FACTOR", "1"),
+        ("SIERRA_PARTITION_KEY_RULE", "braces"),
+        ("SIERRA_APPEND__STRICT_KEYS", "false"),
+    ];
+    let first = site.begin(0, &settings).ready();
+    run_at(first.addr, "cluster wait").exits(0);
+    assert!(ask(first.addr, "EAPPEND order-{7} E KEY other").is_ok());
+    site.run(&format!("backup mirror --server {}", first.addr)).exits(0);
+    site.run("restore mirror restored").exits(0).prints("partition.key_rule = \"braces\"");
+}

@@ -129,6 +129,9 @@ fn under_the_single_rule_a_transfer_and_a_unique_name_each_take_one_write() {
     let server = Process::start(dir, &[]);
     let client = &mut server.resp3();
     assert_eq!(client.info("server", "key_rule"), "single");
+    for (name, value) in [("partition.key_rule", "single"), ("threads.write", "1")] {
+        assert_eq!(client.call("CONFIG GET *").string(name), value);
+    }
     let transfer = "EWRITE t1 STRICT EVENT alice Debited EXPECTED_VERSION 0 EVENT bob Credited EXPECTED_VERSION 0";
     let stored = client.store(transfer);
     assert_eq!(

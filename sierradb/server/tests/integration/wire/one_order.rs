@@ -4,10 +4,13 @@ use std::time::Duration;
 
 use sierradb_io::Prng;
 use sierradb_io::sim::search_size;
-use sierradb_protocol::Value;
+use sierradb_protocol::{Cursor, Value};
 
+use crate::kill::rot::corrupt_second_segment;
+use crate::process::{eventually, until};
 use crate::resp::{Client, Fields, get};
-use crate::wire::harness::{TestServer, connected, timed};
+use crate::wire::harness::{TINY_SEGMENTS, TestServer, connected, connected_with, timed};
+use crate::wire::keys::SINGLE;
 
 /// Stores 30 transactions of one to five events under four keys, and returns all events in order. The names alternate
 /// between `E0` and `E1`.
@@ -259,4 +262,61 @@ fn a_position_is_refused_if_another_event_has_its_sequence() {
     let foreign = crate::resp::text(&crate::resp::get(&foreign, "position"));
     client.store("EAPPEND s E");
     client.fails(&format!("EALL {foreign} ORDERED"), "INVALIDARG the position");
+}
+
+#[test]
+fn a_start_is_ahead_exactly_if_it_lies_beyond_the_end() {
+    let (_server, mut client) = connected_with(SINGLE);
+    let position = client.store("EWRITE * WITHPOSITION EVENT s E").string("position");
+    let (time, cursor) = (position.get(..16).unwrap(), Cursor { turn: 0, next: vec![2] });
+    for (request, error) in [
+        (format!("EALL {time}00000000000000000001 ORDERED"), "INVALIDARG the position"),
+        (format!("EWRITE * AFTER {time}00010000000000000000 EVENT s E"), "INVALIDARG the position"),
+        (format!("EALL {cursor} ORDERED"), "INVALIDARG the cursor continues at sequence 2"),
+        (format!("EALL {cursor} ORDERED REV"), "INVALIDARG the cursor continues at sequence 2"),
+    ] {
+        client.fails(&request, error);
+    }
+    assert_ne!(client.call("EREAD KEY k FROM 1 REV"), client.call("EREAD KEY k FROM 2 REV"));
+}
+
+#[test]
+fn a_page_has_as_many_events_as_fit_in_its_bytes() {
+    let (_server, mut client) = connected();
+    client.store(&format!("EWRITE * KEY k{}", " EVENT s E".repeat(400)));
+    for read in ["EREAD KEY k", "EREAD KEY k REV", "EALL LATEST ORDERED REV"] {
+        // An event counts as 136 bytes plus its stream id and its name.
+        for (bytes, len) in [(1, 1), (300 * 138 - 1, 299), (300 * 138, 300)] {
+            let request = format!("{read} COUNT 1000 BYTES {bytes}");
+            // On a busy machine, the search time can end a page early.
+            until(|| client.call(&request).list("events").len() == len);
+        }
+    }
+}
+
+#[test]
+fn a_backward_page_counts_the_trimmed_events_down_to_where_it_ends() {
+    let (_server, mut client) = connected();
+    client.store(&format!("EWRITE * KEY k{}", " EVENT gone E EVENT kept E".repeat(6)));
+    client.call("ETRIM gone BEFORE 6 KEY k");
+    let page = eventually("a full page", || {
+        let page = client.call("EREAD KEY k REV COUNT 2");
+        (page.list("events").len() == 2).then_some(page)
+    });
+    let Value::Map(next) = get(&page, "next") else { panic!("{page:?}") };
+    assert_eq!((next[0].1.number::<u64>().unwrap(), page.int("trimmed")), (8, 2));
+}
+
+#[test]
+fn a_backward_read_fails_only_where_corruption_may_hide_its_next_event() {
+    let (mut server, mut client) = connected_with(&format!("bucket.count = 1\n{TINY_SEGMENTS}"));
+    for _ in 0..40 {
+        client.store(&format!("EAPPEND s E PAYLOAD {}", "x".repeat(20_000)));
+    }
+    server.restart_after(corrupt_second_segment);
+    let mut client = server.resp3();
+    // The flipped bit is in event 9.
+    assert_eq!(client.call("EREAD KEY s FROM 11 REV").list("events").len(), 1);
+    client.fails("EREAD KEY s FROM 10 REV", "READERR");
+    assert_eq!(pages(&mut client, "EREAD KEY s FROM $ REV", "9").concat().len(), 9);
 }
