@@ -113,6 +113,7 @@ impl Values for Samples {
             "stream_id" if entry.command.name == "EERASE" => "none",
             "event_id" if entry.command.name == "EERASE" => "00000000-0000-4000-8000-000000000001",
             "password" | "rule" | "arg" => SECRET,
+            "milliseconds" if argument.token == Some("REVISIT") => "1000",
             "milliseconds" | "value" => "100",
             "write_id" if draw.chance(1, 2) => "*",
             "protover" => "3",
