@@ -4,6 +4,7 @@ import select
 import subprocess
 import sys
 from pathlib import Path
+from typing import Any
 
 from server import ServerTestCase
 from worker import Connection
@@ -31,20 +32,20 @@ await new Worker(new Connection([process.argv[1]]), "g", async (event) => {
 
 
 class ReleasedWorkerTest(ServerTestCase):
-    def test_the_python_worker_outlives_changes_of_its_group(self):
+    def test_the_python_worker_outlives_changes_of_its_group(self) -> None:
         self.check([sys.executable, "-B", "-c", PYTHON])
 
-    def test_the_node_worker_outlives_changes_of_its_group(self):
+    def test_the_node_worker_outlives_changes_of_its_group(self) -> None:
         self.check(["node", "--input-type=module", "--eval", NODE])
 
-    def check(self, program):
+    def check(self, program: list[str]) -> None:
         connection = Connection([self.url])
         self.addCleanup(connection.close)
 
-        def call(line):
+        def call(line: str) -> Any:
             return connection.call(*line.split())
 
-        def expect(streams):
+        def expect(streams: set[str]) -> None:
             for _ in range(len(streams)):
                 self.assertTrue(select.select([worker.stdout], [], [], 30)[0])
                 streams.remove(worker.stdout.readline().decode().strip())
