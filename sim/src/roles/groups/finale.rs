@@ -115,11 +115,15 @@ impl Client<'_> {
         if !self.prepare(draw).await? {
             return Ok(false);
         }
-        for subcommand in ["DELETE", "INFO"] {
-            match (subcommand, self.ask(subcommand, "").await?) {
+        // `SEEK` writes the same note as `CREATE`, but must not bring the group back.
+        let seek = "FROM MAP 0=0 DEFAULT 0 NAME a TAG b OR PREFIX c SINCE 1 NOPAYLOAD";
+        for (subcommand, arguments) in
+            [("DELETE", ""), ("SEEK", seek), ("SEEK", "FROM LATEST ALL"), ("INFO", "")]
+        {
+            match (subcommand, self.ask(subcommand, arguments).await?) {
                 (_, None) => return Ok(false),
                 ("DELETE", Some(Value::Integer(1)))
-                | ("INFO", Some(Value::Error { code: ErrorCode::NotFound, .. })) => {}
+                | ("SEEK" | "INFO", Some(Value::Error { code: ErrorCode::NotFound, .. })) => {}
                 (_, Some(reply)) => unexpected(subcommand, &reply)?,
             }
         }
