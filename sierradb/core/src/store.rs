@@ -98,6 +98,8 @@ pub(crate) struct Store {
     notes: Arc<Notes>,
     /// Held while the manifest is replaced.
     manifest_turn: Arc<tokio::sync::Mutex<()>>,
+    /// Held while a feature is recorded in the log, so that concurrent requests record it once.
+    feature_turn: tokio::sync::Mutex<()>,
 }
 
 /// The result of recovery, before any task is started.
@@ -226,6 +228,7 @@ impl Store {
             recovery,
             notes,
             manifest_turn: Arc::default(),
+            feature_turn: tokio::sync::Mutex::default(),
         }
     }
 

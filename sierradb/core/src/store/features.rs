@@ -160,17 +160,25 @@ impl Database {
     /// # Errors
     /// [`AppendError`] if bucket 0 cannot be read or written.
     pub async fn record_feature(&self, feature: Feature) -> Result<(), AppendError> {
+        if self.is_recorded(feature).await? {
+            return Ok(());
+        }
+        let _turn = self.store.feature_turn.lock().await;
+        if !self.is_recorded(feature).await? {
+            let note = note::enabled(&self.store.io, feature, ExpectedVersion::Any);
+            self.append_events(note).await?;
+        }
+        Ok(())
+    }
+
+    async fn is_recorded(&self, feature: Feature) -> Result<bool, AppendError> {
         // A corrupt log record must not disable a feature, so treat the record as missing and append it again.
         let is_noted = match self.needed_features().await {
             Ok(noted) => noted.contains(feature),
             Err(ReadError::Damaged { .. }) => false,
             Err(error) => return Err(AppendError::Read(error)),
         };
-        if !is_noted && !self.is_noted_after_corruption(feature).await {
-            let note = note::enabled(&self.store.io, feature, ExpectedVersion::Any);
-            self.append_events(note).await?;
-        }
-        Ok(())
+        Ok(is_noted || self.is_noted_after_corruption(feature).await)
     }
 
     /// Returns whether a readable log record after the last corrupt feature record enables `feature`.
@@ -296,6 +304,18 @@ mod tests {
             assert!(rebuilt.requires.contains(Feature::Notes), "older releases must refuse it");
             let database = Database::open_with(io.clone(), dir, options()).await.unwrap();
             assert_eq!(database.key_rule(), KeyRule::Braces);
+        });
+    }
+
+    #[test]
+    fn concurrent_requests_record_a_feature_once() {
+        run(1, |host| async move {
+            let database =
+                Database::open_with(host.boot(), "/data".as_ref(), options()).await.unwrap();
+            database.require_features(Feature::Trim.into()).await.unwrap();
+            let record = || database.record_feature(Feature::Trim);
+            tokio::try_join!(record(), record()).unwrap();
+            assert_eq!(database.with_notes().local_feature_notes().await.unwrap().len(), 1);
         });
     }
 

@@ -38,10 +38,7 @@ impl Groups {
                 false => Err(Refusal::GroupDiffers { group: create.group.clone(), options }),
             }
         };
-        // Concurrent requests would each record the flag.
-        let turn = self.definitions.turn.lock().await;
         self.database.enable(Feature::Groups).await?;
-        drop(turn);
         self.change(has_settings.then_some(Feature::GroupSettings), decide).await.map(drop)
     }
 
