@@ -12,7 +12,7 @@ use crate::base::knobs::{SUBSCRIPTION_BATCH_BYTES, SUBSCRIPTION_BATCH_EVENTS};
 
 /// Like [`Store::search`], but leaves out a last transaction that may have more matches. If that would leave no event,
 /// it returns all matches of this one transaction from the start of `range` on, even beyond the limits and the end of
-/// `range`. The size limit of transactions then bounds the result.
+/// `range`. The size limit of transactions then bounds the result. `has_more` can also count events after `range`.
 pub(crate) async fn search_whole(
     io: &Io,
     store: &Store,
@@ -65,6 +65,5 @@ pub(crate) async fn search_whole(
         found.append_times_ns.truncate(kept);
         (found.next, found.has_more) = (next, true);
     }
-    found.has_more &= found.next <= range.end;
     Ok(found)
 }

@@ -99,7 +99,7 @@ async fn find(
         }
     }
     if database.may_have_trims() {
-        let range = ReadRange { end: next + 1, ..ReadRange::from(next, 1) };
+        let range = ReadRange { end: next, ..ReadRange::from(next, 1) };
         database
             .visit_with_trimmed(partition, &Subject::Partition, range, &mut page)
             .await
