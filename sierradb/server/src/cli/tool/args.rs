@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use clap::Args;
+use sierradb_protocol::Position;
 
 use crate::base::config::{self, ConfigError, Loaded, Origin, Value};
 use crate::cli::flags::ServeFlags;
@@ -138,9 +139,18 @@ pub struct DumpFilter {
     /// Print the events of all partitions in the order of EALL ORDERED, and mark them so that an import keeps this order
     #[arg(long, conflicts_with_all = ["segment", "skip_damaged"])]
     pub ordered: bool,
+    /// With --ordered, print only the events after this position, such as those that a projection has not handled yet
+    #[arg(long, value_name = "POSITION", value_parser = parse_position, requires = "ordered")]
+    #[arg(conflicts_with_all = ["segment", "skip_damaged", "stream", "partition_key", "partition", "trimmed"])]
+    pub after: Option<Position>,
     /// Also print a line for each stream with trimmed events, so that an import keeps its versions and its trim
     #[arg(long, conflicts_with_all = ["segment", "skip_damaged", "name", "tag", "since", "until"])]
     pub trimmed: bool,
+}
+
+fn parse_position(text: &str) -> Result<Position, &'static str> {
+    Position::from_word(text.trim().as_bytes())
+        .ok_or("expected 36 lower-case hexadecimal digits, as WITHPOSITION returns them")
 }
 
 /// Arguments of `import`.

@@ -20,8 +20,8 @@ use indicatif::ProgressBar;
 use sierradb::Feature;
 use sierradb_io::Io;
 use sierradb_protocol::command::{
-    AnyCommand, EAll, EAllFiltered, EPScan, EPSeek, EPSeq, EPSub, EReadFiltered, ESVer, EScan,
-    ESeek, FilteredSources, FollowFrom, PushKind,
+    AllStart, AnyCommand, EAll, EAllFiltered, EPScan, EPSeek, EPSeq, EPSub, EReadFiltered, ESVer,
+    EScan, ESeek, FilteredSources, FollowFrom, PushKind,
 };
 use sierradb_protocol::reply::{
     Event, FoundEvents, FoundPage, ReplyError, TaggedBatch, TaggedEvent, read_position,
@@ -177,8 +177,8 @@ impl Reader<'_> {
     async fn read_all(&mut self, only: Option<&Source>) -> Result<(), DumpError> {
         let parts = parts(&mut self.peer, only).await?;
         self.bar.set_length(parts.iter().map(|part| part.last + 1).sum());
-        // A single stream or partition is already in order, so only several partitions need an ordered read.
-        if self.filter.ordered && parts.len() > 1 {
+        // A single stream or partition is already in order, so it needs an ordered read only to start at a position.
+        if self.filter.after.is_some() || (self.filter.ordered && parts.len() > 1) {
             return self.read_ordered(&parts).await;
         }
         for part in &parts {
@@ -205,6 +205,7 @@ impl Reader<'_> {
         let all = EAll { cursor: Cursor::default(), count: Some(PAGE_EVENTS) };
         let mut read = EAllFiltered::new(all, self.selector.clone().into());
         read.is_ordered = true;
+        read.start = self.filter.after.map(AllStart::Position);
         read.filter.since_ms = self.filter.since;
         loop {
             self.peer.queue_any(&AnyCommand::EAllFiltered(read.clone()));
@@ -222,7 +223,7 @@ impl Reader<'_> {
             if !page.has_more || passed == ends.values().sum::<u64>() {
                 return Ok(());
             }
-            read.all.cursor = page.cursor;
+            (read.start, read.all.cursor) = (None, page.cursor);
         }
     }
 

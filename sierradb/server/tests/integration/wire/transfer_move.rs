@@ -12,8 +12,9 @@ use sierradb_protocol::Value;
 use sierradb_protocol::reply::{FoundPage, StreamInfo, StreamPage, read_first_version};
 
 use crate::process::Outcome;
-use crate::resp::{Client, Fields, get, integer};
+use crate::resp::{Client, Fields, get, integer, text};
 use crate::wire::harness::{TestServer, connected};
+use crate::wire::keys::SINGLE;
 use crate::wire::transfer::{dump, history, import, tool, try_dump};
 
 const MANUAL: &str = include_str!("../../../../docs/operate/export.md");
@@ -334,6 +335,30 @@ fn ordered_dump_and_import_preserve_append_order_across_partitions() {
     let orders = history(&dump(&old, &["--ordered", "--name", "Placed"]));
     let streams: Vec<_> = orders.iter().map(|event| event["stream_id"].as_str().unwrap()).collect();
     assert_eq!(streams, Vec::from_iter((0..500).map(|n| format!("order-{n}"))));
+}
+
+#[test]
+fn a_dump_after_a_position_prints_the_rest_of_the_order() {
+    for config in ["", SINGLE] {
+        let server = TestServer::with(config);
+        let mut client = server.resp3();
+        send(&mut client, "EAPPEND a Early");
+        let reply = send(&mut client, "EWRITE * WITHPOSITION EVENT b Handled");
+        let position = text(&get(&reply, "position"));
+        // These events fill more than one page.
+        for stream in ["c", "b", "a"] {
+            send(&mut client, &format!("EWRITE *{}", format!(" EVENT {stream} Late").repeat(200)));
+        }
+        let all = dump(&server, &["--ordered"]);
+        let rest = dump(&server, &["--ordered", "--after", &position]);
+        assert_eq!(rest.lines().count(), 600);
+        assert!(all.ends_with(&rest));
+
+        let said = try_dump(&server, &["--ordered", "--after", "17"]).exits(2).stderr;
+        assert!(said.contains("36 lower-case hexadecimal digits"), "{said}");
+        let ahead = format!("7{}", "0".repeat(35));
+        assert_eq!(try_dump(&server, &["--ordered", "--after", &ahead]).exits(3).stdout, "");
+    }
 }
 
 #[test]
