@@ -1,5 +1,9 @@
 //! A server on a simulated machine, for tests of timing. Simulated time does not depend on the load of the test machine.
 
+mod cluster;
+mod groups;
+mod lagging;
+
 use std::path::Path;
 use std::time::Duration;
 
@@ -44,6 +48,17 @@ pub(crate) fn assert_shares_syncs(requests: &'static str, count: u16) {
     });
 }
 
+/// Returns the code and the message of an error reply.
+pub(crate) fn error_text(reply: &Value) -> String {
+    let Value::Error { code, text } = reply else { panic!("{reply:?} is no error") };
+    format!("{code} {text}")
+}
+
+/// Returns the sequences of the events in a page or a batch.
+fn sequences(reply: &Value) -> Vec<i64> {
+    reply.list("events").iter().map(|it| it.int("partition_sequence")).collect()
+}
+
 pub(crate) struct SimServer {
     pub(crate) host: SimHost,
     pub(crate) io: Io,
@@ -65,6 +80,14 @@ impl SimServer {
     pub(crate) async fn connect_to(&self, port: u16) -> SimClient {
         let stream = self.io.net().connect("127.0.0.1", port).await.unwrap();
         SimClient { stream, input: Vec::new() }
+    }
+
+    /// Sends an inline command on a new connection, and lets it run for 10 ms. The reply is left unread.
+    async fn begin(&self, line: &str) -> SimClient {
+        let mut client = self.connect().await;
+        client.raw(format!("{line}\r\n")).await;
+        self.io.sleep(Duration::from_millis(10)).await;
+        client
     }
 
     /// Runs `work`, and returns its result and its duration in simulated time.
@@ -120,6 +143,13 @@ impl SimClient {
     pub(crate) async fn call(&mut self, line: &str) -> Value {
         self.raw(format!("{line}\r\n")).await;
         self.reply().await
+    }
+
+    /// Sends an inline command that must not fail, and returns the reply.
+    pub(crate) async fn succeed(&mut self, line: &str) -> Value {
+        let reply = self.call(line).await;
+        assert!(!matches!(reply, Value::Error { .. }), "{line}: {reply:?}");
+        reply
     }
 
     /// Reads until the server closes the connection.

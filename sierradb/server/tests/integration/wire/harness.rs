@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use sierradb_io::{Io, os};
 use sierradb_server::Server;
-use sierradb_server::config::{ConfigFile, Machine, Sources, check, load};
+use sierradb_server::config::{Config, ConfigFile, Machine, Sources, check, load};
 
 use crate::process::TestDir;
 use crate::resp::Client;
@@ -113,6 +113,11 @@ fn launch(dir: &Path, settings: &str) -> Server {
 
 /// Starts a server on a real or a simulated machine.
 pub(crate) async fn launch_on(io: Io, dir: &Path, settings: &str) -> Server {
+    Server::start(io, configure(dir, settings)).await.unwrap()
+}
+
+/// Returns the configuration of a test server in `dir` with these additional TOML settings.
+pub(crate) fn configure(dir: &Path, settings: &str) -> Config {
     let mut text = settings.to_owned();
     for (section, defaults) in [
         ("[segment]", "size_bytes = 4194304\npreallocate = 'reserve'"),
@@ -128,8 +133,7 @@ pub(crate) async fn launch_on(io: Io, dir: &Path, settings: &str) -> Server {
     ];
     let file = Some(ConfigFile { name: "test.toml".to_owned(), text });
     let sources = Sources { file, flags: flags.into(), environment: Vec::new() };
-    let config = check(load(&sources).unwrap(), &Machine::default()).unwrap();
-    Server::start(io, config).await.unwrap()
+    check(load(&sources).unwrap(), &Machine::default()).unwrap()
 }
 
 /// Runs `work`, and returns its result and duration.
