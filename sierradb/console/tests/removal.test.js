@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
 import { after, test } from "node:test";
-import { column, download, follow, launch, logIn, open, see } from "./browser.js";
+import { column, download, follow, launch, logIn, open, search, see } from "./browser.js";
 import { appendMany, park, startServer } from "./processes.js";
 
 const browser = await launch();
@@ -21,6 +21,20 @@ test("erased content leaves an open live view, the page of its event and the dow
   await follow(page, "Registered");
   await see(page, "This event is erased");
   assert.doesNotMatch(await page.content(), /secret|Append a copy/);
+});
+
+test("a position leads to an erased event, and reports a trimmed one", async (t) => {
+  const server = await startServer(t);
+  /** @type {{ position: string }} */
+  const { position } = await server.send("EWRITE * WITHPOSITION EVENT user-1 Registered PAYLOAD secret");
+  await server.send("EAPPEND user-1 Left");
+  await server.send("EERASE STREAM user-1");
+  const page = await open(t, browser, `${server.url}search?q=${position}`);
+  await see(page, "This event is erased");
+  assert.equal(await page.textContent("#position"), position);
+  await server.send("ETRIM user-1 BEFORE 1");
+  await search(page, position);
+  assert.match(await page.innerText("#page"), /This event is trimmed/);
 });
 
 test("paging passes trimmed events in both directions", async (t) => {

@@ -105,6 +105,27 @@ test("a user with ~order-* sees nothing else", async (t) => {
   await page.getByLabel("Password").waitFor();
 });
 
+test("positions lead a limited user only to readable events", async (t) => {
+  const server = await startServer(t, CLOSED);
+  await server.send("ACL SETUSER support on >secret %R~order-* +@read");
+  /** @type {(stream: string) => Promise<string>} */
+  const write = async (stream) => (await server.send(`EWRITE * WITHPOSITION KEY shop EVENT ${stream} Noted`)).position;
+  const [hidden, trimmed, own] = [await write("salary-1"), await write("salary-2"), await write("order-1")];
+  await server.send("ETRIM salary-2 BEFORE 1 KEY shop");
+  const page = await open(t, browser, server.url + "events");
+  await logIn(page, "support", "secret");
+  for (const position of [hidden, trimmed, own.slice(0, -1) + "f"]) {
+    await search(page, position);
+    assert.match(await page.innerText("#page"), /No event that your user may list has this position/);
+    assert.doesNotMatch(await page.content(), /salary/);
+  }
+  await search(page, own);
+  assert.equal(await page.textContent("#position"), own);
+  await server.send("ACL SETUSER support -eget");
+  await page.reload();
+  assert.deepEqual(await page.locator("h1, #position").allTextContents(), ["Noted"]);
+});
+
 test("access ends when the server is closed, a password changes, or the visitor logs out", async (t) => {
   const server = await startServer(t);
   await server.send("ACL SETUSER ann on >one ~* +@all");

@@ -2,6 +2,8 @@
 
 import assert from "node:assert/strict";
 import { execSync } from "node:child_process";
+import { once } from "node:events";
+import { connect, createServer } from "node:net";
 import { after, test } from "node:test";
 import { column, download, follow, launch, open, search, see, submit } from "./browser.js";
 import { appendMany, park, startCluster, startConsole, startServer } from "./processes.js";
@@ -37,6 +39,64 @@ test("find an order and read its story", async (t) => {
   await search(page, "ord");
   assert.deepEqual(await page.locator("td:first-child").allTextContents(), ["order-{7}", "order-{8}"]);
   assert.deepEqual(await page.locator(".categories a").allTextContents(), ["order-", "payment-", "stock-"]);
+});
+
+test("find an event by its position", async (t) => {
+  const server = await startServer(t);
+  /** @type {{ position: string }} */
+  const { position } = await server.send("EWRITE * WITHPOSITION KEY shop EVENT order-7 Placed EVENT order-7 Paid TIMESTAMP 5");
+  const page = await open(t, browser, server.url + "help");
+  for (const text of [position, ` ${position.toUpperCase()} `]) {
+    await search(page, text);
+    assert.deepEqual(await page.locator("h1, #position").allTextContents(), ["Paid", position]);
+  }
+  const [time, partition, sequence] = [position.slice(0, 16), position.slice(16, 20), position.slice(20)];
+  for (const text of ["0".repeat(16) + partition + sequence, time + "ffff" + sequence, time + partition + "f".repeat(16)]) {
+    await search(page, text);
+    assert.match(await page.innerText("#page"), /No event has this position/);
+  }
+  for (const text of [position.slice(1), position.slice(0, 32), position + "0", position.slice(0, -1) + "g"]) {
+    await search(page, text);
+    assert.match(await page.innerText("#page"), /not a valid position/);
+  }
+
+  await server.send("EAPPEND", position, "Named");
+  await search(page, position);
+  assert.deepEqual(await column(page, "event"), ["Named"], "a stream with this id comes first");
+  for (const prefix of [time, position.slice(0, -1) + "*"]) {
+    await search(page, prefix);
+    assert.deepEqual(await page.locator("td:first-child").allTextContents(), [position]);
+  }
+});
+
+test("an event does not get the position of another with the same id", async (t) => {
+  const [server, id] = [await startServer(t), crypto.randomUUID()];
+  for (const stream of ["a", "order-7"]) await server.send(`EAPPEND ${stream} Placed EVENT_ID ${id}`);
+  /** @type {{ position: string, stream_id: string }} */
+  const { position, stream_id } = await server.send(`EGET ${id} WITHPOSITION`);
+  for (const stream of ["a", "order-7"]) {
+    const page = await open(t, browser, `${server.url}event?stream=${stream}&version=0`);
+    assert.deepEqual(await page.locator("h1, #position").allTextContents(), stream === stream_id ? ["Placed", position] : ["Placed"]);
+  }
+});
+
+test("read events of a server that refuses positions", async (t) => {
+  const server = await startServer(t);
+  /** @type {{ position: string }} */
+  const { position } = await server.send("EWRITE * WITHPOSITION EVENT order-7 Placed");
+  // The proxy misspells the option, so the server refuses it like one before 0.7.0.
+  const proxy = createServer((near) => {
+    const far = connect(server.port, "127.0.0.1");
+    far.on("error", () => near.destroy()).pipe(near).on("error", () => far.destroy());
+    near.on("data", (/** @type {Buffer} */ bytes) => far.write(bytes.toString().replace("WITHPOSITION", "XXXXPOSITION")));
+  });
+  await once(proxy.listen(0, "127.0.0.1"), "listening");
+  t.after(() => proxy.close());
+  const { url } = await startConsole(t, { address: `127.0.0.1:${proxy.address().port}` });
+  const page = await open(t, browser, `${url}search?q=${position}`);
+  assert.equal(await page.textContent("h1"), "Unconfirmed position");
+  await follow(page, "version 0 of order-7");
+  assert.deepEqual(await page.locator("h1, #position").allTextContents(), ["Placed"]);
 });
 
 test("watch appends arrive, pause, and skip ahead", async (t) => {

@@ -3,6 +3,7 @@
 use maud::{Markup, html};
 use sierradb_client::TaggedEvent;
 
+use super::position;
 use crate::error::{PageError, Result, if_permitted};
 use crate::limits::PAGE_ROWS;
 use crate::link::{Link, invalid};
@@ -38,6 +39,7 @@ pub(super) async fn show(visit: &mut Visit) -> Result<Content> {
     let stream = Link::to_stream("stream", &id, event.partition_key);
     let has_newer =
         Source::stream(server.clone(), link)?.ends().await?.iter().any(|end| *end > version + 1);
+    let position = position::of(&server, &event).await?;
     let transaction = if_permitted(transaction(server, &event).await)?;
     let (key, own_tags) = (
         event.partition_key.to_string(),
@@ -70,7 +72,8 @@ pub(super) async fn show(visit: &mut Visit) -> Result<Content> {
                 (fact("Event id", html! { code { (event.event_id) } }))
                 (fact("Transaction id", html! { code { (event.transaction_id) } }))
                 (fact("Partition key", html! { a href=(stream.with("view", "story")) { code { (key) } } }))
-                (fact("Position", format!("sequence {} of partition {}", count(event.partition_sequence), event.partition_id.get())))
+                (fact("Sequence", format!("{} of partition {}", count(event.partition_sequence), event.partition_id.get())))
+                @if let Some(position) = position { (fact("Position", html! { code #position { (position) } })) }
             }
         }
         (transaction.unwrap_or_default())

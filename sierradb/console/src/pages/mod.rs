@@ -9,6 +9,7 @@ mod events;
 mod groups;
 mod help;
 mod overview;
+mod position;
 mod retention;
 pub(crate) mod routes;
 mod search;

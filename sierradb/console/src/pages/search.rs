@@ -1,8 +1,10 @@
-//! The search box. It tries its text as an event id, a stream id, a tag, an event name, and finally a prefix.
+//! The search box. It tries its text as an event id, a stream id, a tag, an event name, a position, and finally a
+//! prefix.
 
 use sierradb_client::{FoundPage, TaggedEvent, Value};
 use uuid::Uuid;
 
+use super::position;
 use super::stream::describe;
 use crate::error::{PageError, Result, if_permitted};
 use crate::link::Link;
@@ -32,6 +34,9 @@ pub(super) async fn show(visit: &mut Visit) -> Result<Content> {
         if if_permitted(has_match(&server, &link, &visit.progress).await)? == Some(true) {
             return Ok(Content::Redirect(link));
         }
+    }
+    if let Some(content) = position::search(&server, text).await? {
+        return Ok(content);
     }
     let mut prefix = text.trim_end_matches('*');
     if let Some(own) =

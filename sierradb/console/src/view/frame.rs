@@ -31,7 +31,7 @@ pub(crate) fn start(route: &Route, visit: &Visit) -> String {
         } }
         form.search role="search" action="./search" {
             input #search type="search" name="q" required aria-label="Search" aria-keyshortcuts="/"
-                placeholder="Stream, prefix, tag or event id" autocomplete="off" spellcheck="false";
+                placeholder="Stream, prefix, tag, event id or position" autocomplete="off" spellcheck="false";
         }
         button #live type="button" disabled { "Pause" }
         @if let Some(login) = &visit.login {

@@ -1,0 +1,96 @@
+//! Finds the position of an event in the order of all events, and the event at a position.
+//!
+//! Neither uses `EALL … ORDERED`, because its first use in a cluster can enable a feature that prevents downgrades.
+
+use maud::html;
+use sierradb_client::{TaggedEvent, Value};
+use sierradb_protocol::Position;
+use sierradb_protocol::reply::read_positioned;
+
+use crate::error::{PageError, Result};
+use crate::link::Link;
+use crate::list::scan::ListPosition;
+use crate::list::source::Source;
+use crate::server::{Server, lossy};
+use crate::view::format::{count, name};
+use crate::visit::Content;
+
+/// Returns the position of `event`, or `None` if the server does not report it.
+pub(super) async fn of(server: &Server, event: &TaggedEvent) -> Result<Option<Position>> {
+    match server.call(&["EGET", &event.event_id.to_string(), "WITHPOSITION"]).await {
+        // Servers before 0.7.0 refuse the option, and `EGET` can need other buckets than that of the event.
+        Ok(Value::Null)
+        | Err(PageError::Invalid(_) | PageError::Denied(_) | PageError::Unavailable(_)) => Ok(None),
+        // An id is unique only within a partition, so the reply can be about another event.
+        reply => Ok(read_positioned(&reply?)?.filter(|it| {
+            it.partition == event.partition_id && it.sequence == event.partition_sequence
+        })),
+    }
+}
+
+/// Leads to the event at the position `text`. Returns `None` if the text does not resemble a position.
+pub(super) async fn search(server: &Server, text: &str) -> Result<Option<Content>> {
+    let Some(position) = Position::from_word(text.to_ascii_lowercase().as_bytes()) else {
+        return if is_mistyped(text) { Err(malformed()) } else { Ok(None) };
+    };
+    let event = event_at(server, position).await?;
+    let (stream, version) = (lossy(&event.stream_id), event.stream_version);
+    let link = Link::to_stream("event", &stream, event.partition_key).with("version", version);
+    match of(server, &event).await? {
+        Some(actual) if actual == position => Ok(Some(Content::Redirect(link))),
+        Some(_) => Err(unknown(server)),
+        None => Ok(Some(Content::Fixed(html! {
+            h1 { "Unconfirmed position" }
+            p.notice.warn { span {
+                "The partition and sequence of this position lead to "
+                a href=(link) { "version " (count(version)) " of " (name(&stream)) }
+                ". If the position comes from another database, that is the wrong event."
+            } }
+            p.muted {
+                "The server did not report the position of that event. "
+                "That needs SierraDB 0.7.0 or later, permission for EGET, and an event id that no other partition has."
+            }
+        }))),
+    }
+}
+
+/// Reads the event with the partition and sequence of `position`, whatever its append time.
+async fn event_at(server: &Server, position: Position) -> Result<TaggedEvent> {
+    let source = Source::partitions(server.clone(), &Link::default())?;
+    let track = usize::from(position.partition.get());
+    if source.ends().await?.get(track).is_none_or(|end| position.sequence >= *end) {
+        return Err(unknown(server));
+    }
+    match source.event(ListPosition { track, position: position.sequence }).await {
+        // A filtered read also counts trimmed events of other streams, and those after a hidden event.
+        Err(PageError::Trimmed) if !source.is_dense() => Err(unknown(server)),
+        Err(PageError::NotFound(_)) => Err(unknown(server)),
+        event => event,
+    }
+}
+
+/// Recognises a position with missing, extra or wrong characters. The leading zeros of its sequence distinguish it from
+/// a hash or a UUID, with which stream ids can begin.
+fn is_mistyped(text: &str) -> bool {
+    text.split_at_checked(16).is_some_and(|(time, rest)| {
+        time.bytes().all(|it| it.is_ascii_hexdigit())
+            && rest.bytes().all(|it| it.is_ascii_alphanumeric())
+            && rest.contains("000000")
+    })
+}
+
+fn malformed() -> PageError {
+    PageError::Invalid(
+        "This is not a valid position, which has exactly 36 hexadecimal digits. Copy it again, or add * to search for a stream prefix."
+            .to_owned(),
+    )
+}
+
+fn unknown(server: &Server) -> PageError {
+    let problem = if server.prefixes.is_some() {
+        "No event that your user may list has this position. It may be trimmed, or belong to another stream or database."
+    } else {
+        "No event has this position. Check that it comes from this database."
+    };
+    PageError::NotFound(format!("{problem} To search for a stream prefix, add *."))
+}
