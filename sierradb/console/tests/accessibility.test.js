@@ -34,6 +34,10 @@ test("pages are accessible when the database is empty, in use, and down", async 
   await appendMany(server, 2, () => [stream, "Placed", "TAG", stream, "PAYLOAD", `{"a":"${crypto.randomUUID()}","b":1}`, "METADATA", Buffer.alloc(40)]);
   await park(server, "mailer", stream);
   await server.send("EAPPEND other Placed");
+  /** @type {{ partition: number, delivery: string }} */
+  const { partition, delivery } = await server.send("EGROUP READ mailer worker-1 BLOCK 20000");
+  await server.send(`EGROUP FAIL mailer ${partition} ${delivery} * 3600000`, stream);
+  await server.send("EGROUP UPDATE mailer PAUSED yes");
   const paths = ["", "events", "streams", `stream?stream=${stream}`, `event?stream=${stream}&version=0`, "groups", "group?group=mailer", "cluster", "clients"];
   for (const path of paths) await check(page, url + path);
 

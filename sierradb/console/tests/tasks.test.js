@@ -190,6 +190,45 @@ test("retry a parked stream", async (t) => {
   await see(page, "No stream is parked.");
 });
 
+test("read the settings of a group, and end its pause", async (t) => {
+  const server = await startServer(t);
+  await server.send("EGROUP CREATE plain FROM 0");
+  await server.send("EGROUP CREATE mailer FROM 0 LEASE 1500 TRIES 3 REVISIT 900000 DELAY 2592000000 LANES 4");
+  await server.send("EGROUP UPDATE mailer PAUSED yes");
+  const page = await open(t, browser, server.url + "group?group=plain");
+  assert.doesNotMatch(await page.innerText("#page"), /Revisit|Delay|Lanes|paused|Waiting/);
+  await follow(page, "Groups");
+  assert.deepEqual(await page.locator("td:first-child").allTextContents(), ["mailer paused", "plain"]);
+  await follow(page, "mailer");
+  assert.match((await page.locator(".facts :is(dt, dd)").allTextContents()).join(" "), /Lease 1\.5 s Tries 3 Revisit 15 min Delay 30 d Lanes 4 /);
+  await see(page, "The group delivers nothing.");
+  execSync(await page.innerText(".command code"));
+  assert.equal((await server.send("EGROUP INFO mailer")).paused, false);
+  await page.getByText("The group delivers nothing.").waitFor({ state: "detached" });
+});
+
+test("see why a partition of a group waits, as plain text", async (t) => {
+  const [server, reason] = [await startServer(t), "<b>mail</b> &amp; <img src=x> are down"];
+  await server.send("EAPPEND order-7 Placed");
+  await server.send("EGROUP CREATE mailer FROM 0 LANES 2");
+  /** @type {() => Promise<{ partition: number, delivery: string, next: number }>} */
+  const read = () => server.send("EGROUP READ mailer worker-1 BLOCK 20000");
+  const { partition, delivery } = await read();
+  await server.send(`EGROUP FAIL mailer ${partition} ${delivery} 0 1800000`, reason);
+  const page = await open(t, browser, server.url + "group?group=mailer");
+  const waiting = page.getByLabel("Waiting partitions");
+  const [number, wait, ...rest] = await waiting.locator("td").allTextContents();
+  assert.deepEqual([number, ...rest], [String(partition), reason]);
+  assert.match(wait, /^(2\d|30)(\.\d)? min$/);
+
+  await server.send("EGROUP RESUME mailer");
+  const retry = await read();
+  await see(page, "Each lane can have its own consumer.");
+  assert.deepEqual(await waiting.locator("td").allTextContents(), [number, "now", reason]);
+  await server.send(`EGROUP ACK mailer ${partition} ${retry.delivery} ${retry.next}`);
+  await waiting.waitFor({ state: "detached" });
+});
+
 test("see traffic, a lagging subscription and a slow request", async (t) => {
   const server = await startServer(t);
   const page = await open(t, browser, server.url);

@@ -10,7 +10,7 @@ use crate::link::Link;
 use crate::list::scan::ListPosition;
 use crate::list::source::Source;
 use crate::server::{Server, lossy, text};
-use crate::view::format::{compact, count, micros, name, plural};
+use crate::view::format::{compact, count, millis, name, plural};
 use crate::view::parts::{command, fact, paged, table, wildcard_hint};
 use crate::visit::{Content, Visit};
 
@@ -109,7 +109,6 @@ pub(super) async fn show(visit: &mut Visit) -> Result<Content> {
         .filter(|it| it.resumes_in_ms > 0 || it.last_error.is_some())
         .collect();
     let (waiting, waiting_pages) = paged(&waiting, link, "waiting")?;
-    let millis = |ms: u64| micros(ms.saturating_mul(1_000));
     Ok(visit.live(html! {
         h1 { (name(id)) }
         dl.facts {
@@ -133,7 +132,8 @@ pub(super) async fn show(visit: &mut Visit) -> Result<Content> {
             (table("Waiting partitions", "", &html! {
                 thead { tr { th.number { "Partition" } th.number { "Resumes in" } th { "Last error" } } }
                 tbody { @for it in waiting { tr {
-                    td.number { (it.partition.get()) } td.number { (millis(it.resumes_in_ms)) }
+                    td.number { (it.partition.get()) }
+                    td.number { @if it.resumes_in_ms > 0 { (millis(it.resumes_in_ms)) } @else { "now" } }
                     td.wrap { @if let Some(error) = &it.last_error { (name(error)) } }
                 } } }
             }))
@@ -167,6 +167,7 @@ pub(super) async fn show(visit: &mut Visit) -> Result<Content> {
         h2 { "Consumers" }
         (busy_pages)
         @if busy.is_empty() { p.muted { "No consumer holds a batch at the moment." } } @else {
+            @if group.lanes > 1 { p.muted { "Each lane can have its own consumer. The table shows only one for each partition." } }
             (table("Consumers", "", &html! {
                 thead { tr { th { "Consumer" } th.number { "Partition" } th.number { "Next sequence" } th.number { "Failed tries" } } }
                 tbody { @for (consumer, it) in busy { tr {

@@ -32,6 +32,10 @@ pub(crate) fn micros(micros: u64) -> String {
     scaled(micros, " µs", &[(1_000, " ms"), (1_000_000, " s")])
 }
 
+pub(crate) fn millis(millis: u64) -> String {
+    if millis < 60_000 { micros(millis * 1_000) } else { seconds(millis / 1_000) }
+}
+
 pub(crate) fn seconds(seconds: u64) -> String {
     scaled(seconds, " s", &[(60, " min"), (3_600, " h"), (86_400, " d")])
 }
