@@ -75,6 +75,7 @@ fn after_a_crash_only_a_group_with_a_recent_delivery_waits_until_it_is_resumed()
     assert!(info.list("partitions").iter().any(|it| it.number("resumes_in") > 3_000_000));
     unit.logs("sierradb group resume");
     unit.logs("groups=1");
+    assert_eq!(unit.log().matches("sierradb group resume").count(), 1, "only one bucket waits");
     call(&unit, "EGROUP RESUME busy");
     assert_eq!(call(&unit, "EGROUP READ busy other").list("events").len(), 2);
 }

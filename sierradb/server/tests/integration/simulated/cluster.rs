@@ -4,8 +4,8 @@
 
 use std::net::SocketAddr;
 use std::path::Path;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -47,7 +47,12 @@ impl SimCluster {
     /// Runs `test` with a new cluster, a connection to its leader, and a connection to its follower.
     pub(super) fn run(setup: Setup, test: impl AsyncFnOnce(&Self, SimClient, SimClient)) {
         run(1, async |host| {
-            let net = Arc::new(SharedNet { net: host.net(), setup, is_cut: Arc::default() });
+            let net = Arc::new(SharedNet {
+                net: host.net(),
+                setup,
+                is_cut: Arc::default(),
+                sent: Arc::default(),
+            });
             let servers = Box::pin(join3(start(&net, 0), start(&net, 1), start(&net, 2))).await;
             let mut servers = <[SimServer; 3]>::from(servers);
             let mut client = servers[0].connect().await;
@@ -74,6 +79,17 @@ impl SimCluster {
     /// Drops the Raft messages to the follower from now on. It can still send requests to the other nodes.
     pub(super) fn stop_replication(&self) {
         self.net.is_cut.store(true, Ordering::Relaxed);
+    }
+
+    /// Returns how often `text` has occurred in the messages between the nodes.
+    pub(super) fn times_sent(&self, text: &str) -> usize {
+        self.net
+            .sent
+            .lock()
+            .unwrap()
+            .windows(text.len())
+            .filter(|it| *it == text.as_bytes())
+            .count()
     }
 }
 
@@ -106,6 +122,7 @@ struct SharedNet {
     net: MemNet,
     setup: Setup,
     is_cut: Arc<AtomicBool>,
+    sent: Arc<Mutex<Vec<u8>>>,
 }
 
 impl Net for SharedNet {
@@ -143,6 +160,7 @@ impl ClusterLink for FilteredLink {
         {
             body[at] = b'x';
         }
+        self.net.sent.lock().unwrap().extend(&body);
         self.link.try_send(peer, class, body.into())
     }
 

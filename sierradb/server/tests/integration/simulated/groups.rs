@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use sierradb_io::sim::Fault;
-use sierradb_protocol::Value;
 use sierradb_protocol::reply::GroupInfo;
+use sierradb_protocol::{Refusal, Value};
 
 use super::cluster::{Setup, SimCluster};
-use super::{SimClient, error_text, sequences, simulate};
+use super::{SimClient, SimServer, error_text, sequences, simulate};
 use crate::resp::{Fields, ok};
 use crate::wire::harness::TINY_SEGMENTS;
 
@@ -21,6 +21,17 @@ const STALL: Duration = Duration::from_millis(100);
 async fn create(client: &mut SimClient) {
     client.succeed("EGROUP CREATE g FROM 0 REVISIT 60000").await;
     assert_eq!(client.succeed(APPEND).await.int("partition_id"), 1);
+}
+
+/// Stores 30 events, and makes reads of the first one fail. The server needs tiny segments and no cache.
+async fn store_unreadable_event(server: &SimServer, client: &mut SimClient) {
+    // Later segments push the first event out of memory.
+    for _ in 0..30 {
+        client.succeed(&format!("{APPEND} PAYLOAD {}", "x".repeat(20_000))).await;
+    }
+    server.io.sleep(Duration::from_secs(1)).await;
+    let path = "/db/buckets/00001/0000000001.seg".into();
+    server.host.inject(Fault::LatentSector { path, offset: 16_384 });
 }
 
 async fn info(client: &mut SimClient) -> GroupInfo {
@@ -87,13 +98,7 @@ fn a_partition_rests_for_a_second_after_a_failed_read_and_shows_the_error() {
     let settings = format!("{TWO_BUCKETS}\ncache.capacity_bytes = 0\n{TINY_SEGMENTS}");
     simulate(&settings, async |server, mut client| {
         client.succeed("EGROUP CREATE g FROM 0").await;
-        // Later segments push the first event out of memory.
-        for _ in 0..30 {
-            client.succeed(&format!("{APPEND} PAYLOAD {}", "x".repeat(20_000))).await;
-        }
-        server.io.sleep(Duration::from_secs(1)).await;
-        let path = "/db/buckets/00001/0000000001.seg".into();
-        server.host.inject(Fault::LatentSector { path, offset: 16_384 });
+        store_unreadable_event(server, &mut client).await;
         let error = error_text(&client.call(READ).await);
         assert_eq!(client.call(READ).await, Value::Null);
         let row = info(&mut client).await.partitions.remove(1);
@@ -113,5 +118,36 @@ fn fail_is_refused_and_keeps_the_delivery_if_the_leader_runs_an_older_release() 
             "INVALIDARG the leader of bucket 0 runs a release without this EGROUP request; upgrade all nodes first"
         );
         assert_eq!(worker.call(&format!("EGROUP ACK g 1 {delivery} 1")).await, ok());
+    });
+}
+
+#[test]
+fn a_transaction_that_did_not_fit_in_a_batch_does_not_shorten_the_next_batch_by_its_delay() {
+    simulate(TWO_BUCKETS, async |server, mut client| {
+        client.succeed("EGROUP CREATE g FROM 0 DELAY 1000").await;
+        let partition = client.succeed("EAPPEND s E").await.int("partition_id");
+        server.io.sleep(Duration::from_secs(2)).await;
+        for _ in 0..2 {
+            client.succeed(&format!("EWRITE *{}", " EVENT s E".repeat(5))).await;
+        }
+        let delivery = client.succeed(&format!("{READ} COUNT 2 WHOLE")).await.int("delivery");
+        client.succeed(&format!("EGROUP ACK g {partition} {delivery} 1")).await;
+        server.io.sleep(Duration::from_secs(2)).await;
+        assert_eq!(sequences(&client.call(&format!("{READ} WHOLE")).await), Vec::from_iter(1..=10));
+    });
+}
+
+#[test]
+fn park_refuses_an_event_outside_the_filter_even_if_it_is_unreadable() {
+    let settings = format!("{TWO_BUCKETS}\ncache.capacity_bytes = 0\n{TINY_SEGMENTS}");
+    simulate(&settings, async |server, mut client| {
+        client.succeed("EGROUP CREATE g FROM 0 NAME Wanted").await;
+        store_unreadable_event(server, &mut client).await;
+        client.succeed(&APPEND.replace(" E ", " Wanted ")).await;
+        let delivery = client.succeed(READ).await.int("delivery");
+        assert_eq!(
+            error_text(&client.call(&format!("EGROUP PARK g 1 {delivery} 0 why")).await),
+            format!("INVALIDARG {}", Refusal::NotInBatch { sequence: 0 })
+        );
     });
 }

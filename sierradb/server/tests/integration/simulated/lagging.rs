@@ -7,7 +7,7 @@ use sierradb_protocol::{Refusal, Value};
 
 use super::cluster::{READ_WAIT, Setup, SimCluster};
 use super::{error_text, sequences};
-use crate::resp::{Fields, get};
+use crate::resp::{Fields, get, items, text};
 
 const WRITE: &str = "EWRITE w WITHPOSITION EVENT s E";
 
@@ -84,4 +84,59 @@ fn a_whole_read_that_finds_no_rest_of_its_transaction_fails_and_can_be_retried()
         assert_eq!(reply.as_ref().map(error_text), Some(expected));
         assert_eq!(sequences(&follower.succeed(read).await), [1, 2]);
     });
+}
+
+#[test]
+fn a_backward_read_through_another_node_needs_few_searches_and_fetches_few_spare_events() {
+    SimCluster::run(Setup::OneReplica, async |cluster, mut leader, mut other| {
+        for (event, count) in [(" EVENT s Old PAYLOAD fetched", 300), (" EVENT s New", 700)] {
+            leader.succeed(&format!("EWRITE *{}", event.repeat(count))).await;
+        }
+        // Each search carries the filter, and each event that it finds carries the payload.
+        let page = other.succeed("EREAD KEY s REV NAME Old NAME Searched COUNT 3").await;
+        assert_eq!(sequences(&page), [299, 298, 297]);
+        assert_eq!(["Searched", "fetched"].map(|it| cluster.times_sent(it)), [7, 34]);
+    });
+}
+
+/// Runs `read` through a follower that has missed `changes`, and trims the stream `a` after each of the read's requests
+/// to the leader in turn. Returns the distinct pages as their sequences and their counts of trimmed events.
+fn pages_during_a_trim(changes: &[&str], read: &str) -> Vec<(Vec<i64>, u64)> {
+    let mut pages = Vec::new();
+    for requests in 0..5 {
+        SimCluster::run(Setup::Replicated, async |cluster, mut leader, _| {
+            leader.succeed(read).await; // enables the feature flags that the read needs
+            cluster.stop_replication();
+            for change in changes {
+                leader.succeed(change).await;
+            }
+            let mut reader = cluster.follower.begin(read).await;
+            cluster.sleep(READ_WAIT * requests + READ_WAIT / 2).await;
+            leader.succeed("ETRIM a BEFORE 1").await;
+            let page = reader.reply().await;
+            let fields = items(&page);
+            let trimmed = fields.chunks(2).find(|it| text(&it[0]) == "trimmed");
+            pages.push((sequences(&page), trimmed.map_or(0, |it| it[1].number().unwrap())));
+        });
+    }
+    pages.dedup();
+    pages
+}
+
+#[test]
+fn an_ordered_read_to_the_end_either_returns_or_counts_an_event_that_is_being_trimmed() {
+    let changes = ["EWRITE * KEY a EVENT a E EVENT b E EVENT c E", "ETRIM b BEFORE 1 KEY a"];
+    assert_eq!(
+        pages_during_a_trim(&changes, "EALL 0 ORDERED NAME E"),
+        [(vec![2], 2), (vec![0, 2], 1)]
+    );
+}
+
+#[test]
+fn a_whole_read_either_returns_or_counts_the_first_event_that_is_being_trimmed() {
+    let changes = ["EAPPEND a E", "EWRITE * KEY a EVENT b E EVENT b E"];
+    assert_eq!(
+        pages_during_a_trim(&changes, "EREAD KEY a FROM 0 WHOLE COUNT 2"),
+        [(vec![1, 2], 1), (vec![0], 0)]
+    );
 }

@@ -7,8 +7,9 @@ use sierradb_io::sim::search_size;
 use sierradb_protocol::{Cursor, Value};
 
 use crate::kill::rot::corrupt_second_segment;
-use crate::process::{eventually, until};
+use crate::process::eventually;
 use crate::resp::{Client, Fields, get};
+use crate::simulated::simulate;
 use crate::wire::harness::{TINY_SEGMENTS, TestServer, connected, connected_with, timed};
 use crate::wire::keys::SINGLE;
 
@@ -282,16 +283,17 @@ fn a_start_is_ahead_exactly_if_it_lies_beyond_the_end() {
 
 #[test]
 fn a_page_has_as_many_events_as_fit_in_its_bytes() {
-    let (_server, mut client) = connected();
-    client.store(&format!("EWRITE * KEY k{}", " EVENT s E".repeat(400)));
-    for read in ["EREAD KEY k", "EREAD KEY k REV", "EALL LATEST ORDERED REV"] {
-        // An event counts as 136 bytes plus its stream id and its name.
-        for (bytes, len) in [(1, 1), (300 * 138 - 1, 299), (300 * 138, 300)] {
-            let request = format!("{read} COUNT 1000 BYTES {bytes}");
-            // On a busy machine, the search time can end a page early.
-            until(|| client.call(&request).list("events").len() == len);
+    // In real time, the limit on the search time could end a page early.
+    simulate("", async |_, mut client| {
+        client.succeed(&format!("EWRITE * KEY k{}", " EVENT s E".repeat(400))).await;
+        for read in ["EREAD KEY k", "EREAD KEY k REV", "EALL LATEST ORDERED REV"] {
+            // An event counts as 136 bytes plus its stream id and its name.
+            for (bytes, len) in [(1, 1), (300 * 138 - 1, 299), (300 * 138, 300)] {
+                let request = format!("{read} COUNT 1000 BYTES {bytes}");
+                assert_eq!(client.call(&request).await.list("events").len(), len, "{request}");
+            }
         }
-    }
+    });
 }
 
 #[test]
