@@ -49,7 +49,7 @@ pub(super) enum Step {
     /// Waits until all earlier steps in the bucket have committed or failed, and returns the end position of its
     /// removal log.
     Settle,
-    /// Examines the next page of a retention dry run in one partition. If `run` is `None`, starts a new dry run.
+    /// Examines the next pages of a retention dry run in one partition. If `run` is `None`, starts a new dry run.
     DryRun { partition: u16, rule: Rule, run: Option<DryRun> },
     /// Returns, for each retention rule, the consumer groups that prevent it from trimming.
     Held,

@@ -22,8 +22,9 @@ use super::route::{check_support, run_step};
 use super::rules::{self, Rule};
 use super::{Removals, clock};
 use crate::base::limits::{
-    RETENTION_HELD_LAG, RETENTION_HOLDERS_MAX, RETENTION_LOOKUP_TIMEOUT, RETENTION_PAUSE_MAX,
-    RETENTION_PAUSE_MAX_PER_EVENT, RETENTION_PAUSE_MIN, RETENTION_STEP_GROWTH, RETENTION_TURN,
+    REMOVAL_STEP_TIME, RETENTION_HELD_LAG, RETENTION_HOLDERS_MAX, RETENTION_LOOKUP_TIMEOUT,
+    RETENTION_PAUSE_MAX, RETENTION_PAUSE_MAX_PER_EVENT, RETENTION_PAUSE_MIN, RETENTION_STEP_GROWTH,
+    RETENTION_TURN,
 };
 use crate::services::groups::Holds;
 
@@ -292,6 +293,15 @@ pub(super) async fn dry_run_step(
         (None, None) => 0,
     };
     let mut scan = Scan::new(leader, Arc::new(rule.clone()), partition, now_ns);
-    let run = run.unwrap_or_else(|| scan.begin_dry_run());
-    scan.dry_run(run).await.map(Outcome::DryRun)
+    let mut run = run.unwrap_or_else(|| scan.begin_dry_run());
+    // Each step costs round trips to the leader and to its quorum, so it examines as many pages as its time allows.
+    let clock = leader.service.io.clock();
+    let deadline = clock.now() + REMOVAL_STEP_TIME;
+    loop {
+        run = scan.dry_run(run).await?;
+        if run.is_done() || clock.now() >= deadline {
+            return Ok(Outcome::DryRun(run));
+        }
+        tokio::task::yield_now().await;
+    }
 }

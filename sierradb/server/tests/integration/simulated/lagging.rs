@@ -99,6 +99,16 @@ fn a_backward_read_through_another_node_needs_few_searches_and_fetches_few_spare
     });
 }
 
+#[test]
+fn a_dry_run_through_another_node_examines_several_pages_per_request() {
+    SimCluster::run(Setup::OneReplica, async |cluster, mut leader, mut other| {
+        leader.succeed("EWRITE * EVENT expiring E PAYLOAD ab EVENT expiring E PAYLOAD cd").await;
+        // One page adds up the sizes, and another one counts the events. Each of the two partitions takes one request.
+        let estimate = other.succeed("ERETAIN SET expiring BYTES 2 DRYRUN").await;
+        assert_eq!((estimate.int("events"), cluster.times_sent("expiring")), (1, 2));
+    });
+}
+
 /// Runs `read` through a follower that has missed `changes`, and trims the stream `a` after each of the read's requests
 /// to the leader in turn. Returns the distinct pages as their sequences and their counts of trimmed events.
 fn pages_during_a_trim(changes: &[&str], read: &str) -> Vec<(Vec<i64>, u64)> {
