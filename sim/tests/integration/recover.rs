@@ -172,3 +172,22 @@ fn recovery_reports_a_partly_copied_replica_as_incomplete() {
         assert_eq!(told, [(None, false), (Some(900), true)]);
     });
 }
+
+#[test]
+fn a_bucket_accepts_appends_after_a_shorter_copy_has_replaced_its_corrupt_log() {
+    let (_, disks) = cluster(0);
+    sierradb_io::sim::run(0, |host| async move {
+        put_directories(&host, &disks);
+        let (io, dir) = (host.boot(), Path::new("/1"));
+        // A clean shutdown records how far the log went.
+        Recovery::open(&io, dir, &[]).await.unwrap().close().await;
+        host.put_file("/1/buckets/00000/0000000001.seg", &[7; 8_192]);
+        let recovery = Recovery::open(&io, dir, &["/0".into()]).await.unwrap();
+        let salvage = recovery.salvage().remove(0);
+        assert_eq!((salvage.source, salvage.reached.is_some()), (Some("/0".into()), true));
+        let integrity = recovery.verify(&mut |_| {}).await.unwrap();
+        recovery.carry_out(&integrity, &mut |_| {}).await.unwrap();
+        let database = Database::open_with(io, dir, options()).await.unwrap();
+        database.append_events(event(Uuid::from_u64_pair(9, 0), 0)).await.unwrap();
+    });
+}

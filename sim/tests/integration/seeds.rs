@@ -49,7 +49,8 @@ const FIXED_MEMBERS: [(u64, &str); 1] =
 
 /// Regression seeds for the full-server simulation (`Lane::Everything`). These failures are kept as seeds because
 /// shrinking them into repro files takes too long.
-const FIXED_SERVERS: [(u64, &str); 13] = [
+const FIXED_SERVERS: [(u64, &str); 14] = [
+    (0x451, "recover left a bucket read-only after a shorter copy had replaced its corrupt log"),
     (0x217, "a dry run of a retention rule took two round trips for each page"),
     (0xfd_8d33, "repair overlooked a missing segment before one with an unreadable header"),
     (0xfd_8d1e, "an oracle did not expect a slow disk to shorten a forwarded scan"),

@@ -9,7 +9,7 @@
 use std::path::{Path, PathBuf};
 
 use sierradb::backup::Fork;
-use sierradb::repair::{RepairError, renew_identity};
+use sierradb::repair::{RepairError, accept_log_end, renew_identity};
 use sierradb::replica::{LogStart, Membership, Order, ReplicaEntry, ReplicaLog, Standing};
 use sierradb::{Feature, OpenError, PartitionId, ReadError, VerifyError};
 use sierradb_io::{DiskError, Io, mutant};
@@ -219,11 +219,17 @@ impl Recovery {
         integrity: &Integrity,
         on_progress: &mut (dyn FnMut(RecoveryProgress) + Send),
     ) -> Result<Uuid, RecoveryError> {
+        // Only a loss that the operator was told about counts as accepted.
+        let mut shortened = self.salvage();
+        shortened.retain(|it| it.reached.is_some() && self.source(it.bucket).is_some());
         let done = self.take_all(integrity, on_progress).await;
         let (io, dir) = (self.io.clone(), self.remains.first().map(|first| first.dir.clone()));
         self.close().await;
         done?;
         let dir = dir.unwrap_or_default();
+        for Salvage { bucket, last, .. } in shortened {
+            accept_log_end(&io, &dir, bucket, last).await?;
+        }
         let identity = match mutant!(io, recover_keeps_identity) {
             true => Uuid::nil(),
             false => renew_identity(&io, &dir).await?,

@@ -48,7 +48,8 @@ pub use new_log::{LOST_EVENT_NAME, LOST_STREAM_PREFIX};
 pub(crate) use remains::visit_readable_frames;
 pub use removals::RemovalLoss;
 pub use tail::{
-    LostFrame, LostPartition, TailLoss, accept_tail_loss, find_tail_loss, is_sole_voter,
+    LostFrame, LostPartition, TailLoss, accept_log_end, accept_tail_loss, find_tail_loss,
+    is_sole_voter,
 };
 
 #[cfg(test)]

@@ -14,7 +14,7 @@ use crate::directory::data_dir::bucket_dir;
 use crate::directory::log_ends::{self, Ends, files_of};
 use crate::directory::manifest::Manifest;
 use crate::directory::offline::{finish_overwrite, open_expanded, open_segment};
-use crate::directory::state_file::{Slots, SlotsRead};
+use crate::directory::state_file::{SlotState, Slots, SlotsRead};
 use crate::index::lookup::damage_notes;
 use crate::index::removed::file::REMOVALS_NAME;
 use crate::recovery::diagnosis::{self, Diagnosis};
@@ -281,13 +281,7 @@ async fn cut(io: &Io, root: &Path, case: &Case) -> Result<(), RepairError> {
         }
     }
     io.disk().sync_dir(dir).await?;
-    // Write both slots of the state file, so that neither has a commit index beyond the truncated log.
-    let mut slots = Slots::open(io, dir, diagnosis.state.clone()).await?;
-    for _ in 0..2 {
-        slots
-            .save(|state| state.durable_commit = state.durable_commit.min(loss.last_index))
-            .await?;
-    }
+    lower_commit(io, dir, diagnosis.state.clone(), loss.last_index).await?;
     if let Some(file) = file {
         file.set_len(loss.offset).await?;
         file.sync_data().await?;
@@ -295,5 +289,39 @@ async fn cut(io: &Io, root: &Path, case: &Case) -> Result<(), RepairError> {
     // Delete the file `removals` last, because a bucket that is still corrupt needs it to hide removed events.
     io.remove_if_present(&dir.join(REMOVALS_NAME)).await?;
     io.disk().sync_dir(dir).await?;
+    Ok(())
+}
+
+/// Durably removes the evidence that a bucket's log went beyond `last_index`, after a copy that may be shorter has
+/// replaced it. Startup would otherwise report the difference as corruption.
+///
+/// # Errors
+/// Fails with a [`RepairError`]. The call can be retried.
+#[doc(hidden)]
+pub async fn accept_log_end(
+    io: &Io,
+    root: &Path,
+    bucket_id: u16,
+    last_index: u64,
+) -> Result<(), RepairError> {
+    let (_lock, dir) = (lock(io, root).await?, bucket_dir(root, bucket_id));
+    log_ends::forget(io, root, bucket_id).await?;
+    match Slots::read(io, &dir, Unreadable::IsDamage).await? {
+        SlotsRead::State(state) => lower_commit(io, &dir, state, last_index).await,
+        _ => Ok(()),
+    }
+}
+
+/// Writes both slots of the state file, so that neither has a commit index beyond `last_index`.
+async fn lower_commit(
+    io: &Io,
+    dir: &Path,
+    state: SlotState,
+    last_index: u64,
+) -> Result<(), RepairError> {
+    let mut slots = Slots::open(io, dir, state).await?;
+    for _ in 0..2 {
+        slots.save(|state| state.durable_commit = state.durable_commit.min(last_index)).await?;
+    }
     Ok(())
 }
