@@ -12,7 +12,7 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use tokio::runtime::Handle;
+use tokio::runtime::{Handle, Id};
 use tokio::time::Instant;
 
 use super::config::ClockConfig;
@@ -29,8 +29,9 @@ pub(crate) struct WorldClock(Mutex<ClockState>);
 struct ClockState {
     /// The simulated time at `origin`.
     anchor_ns: u64,
-    /// The tokio instant that corresponds to `anchor_ns`. It is set when the clock is first read inside a runtime.
-    origin: Option<Instant>,
+    /// The tokio instant that corresponds to `anchor_ns`, and its runtime. It is set when the clock is first read inside
+    /// a runtime.
+    origin: Option<(Instant, Id)>,
     /// The most recently read simulated time. Reads outside a runtime return this value, because tokio reports real
     /// time there.
     seen_ns: u64,
@@ -133,11 +134,15 @@ impl WorldClock {
 
 impl ClockState {
     fn world_ns(&mut self) -> u64 {
-        if self.is_stopped || Handle::try_current().is_err() {
+        let Some(current) = Handle::try_current().ok().filter(|_| !self.is_stopped) else {
+            return self.seen_ns;
+        };
+        let now = Instant::now();
+        let (origin, own) = *self.origin.get_or_insert((now, current.id()));
+        // Each runtime's clock starts at the real time of its creation, so instants of two runtimes are not comparable.
+        if own != current.id() {
             return self.seen_ns;
         }
-        let now = Instant::now();
-        let origin = *self.origin.get_or_insert(now);
         let passed = nanos(now.saturating_duration_since(origin));
         self.seen_ns = self.seen_ns.max(self.anchor_ns.saturating_add(passed));
         self.seen_ns
@@ -213,5 +218,24 @@ impl Clock for SimClock {
                 world_sleep(self.host.clock.world_for_local(deadline.0 - now.0)).await;
             }
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::sim::run;
+
+    #[test]
+    fn a_read_in_another_runtime_does_not_move_the_clock() {
+        let clock = WorldClock::new(&ClockConfig::default());
+        let read_after = |seconds| {
+            run(1, async |_| {
+                clock.world_ns();
+                world_sleep(Duration::from_secs(seconds)).await;
+                clock.world_ns()
+            })
+        };
+        assert_eq!([read_after(1), read_after(60)], [1_000_000_000; 2]);
     }
 }
