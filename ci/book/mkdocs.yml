@@ -60,6 +60,7 @@ nav:
       - Troubleshooting: operate/troubleshooting.md
       - Performance: operate/performance.md
   - Reference:
+      - The Store API: reference/store.md
       - Commands: reference/commands.md
       - Appends: reference/appends.md
       - Reads: reference/reads.md

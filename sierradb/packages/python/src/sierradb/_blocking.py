@@ -1,0 +1,229 @@
+"""The blocking API. `sierradb.asyncio` wraps the same coroutines, and must match this file."""
+
+from collections.abc import Callable, Iterator, Sequence
+from typing import Any, Self, Unpack
+
+from . import _load, _transact, _worker, _write
+from ._client import Client
+from ._errors import Invalid
+from ._filter import Filter, Match
+from ._group import GroupCommands, GroupOptions, SeekOptions, Target, UpdateOptions
+from ._limits import HANDLER_TIMEOUT_SECONDS, TIMEOUT_SECONDS
+from ._options import Options
+from ._read import AllPager, Pager, StreamPager
+from ._runtime import Threads, run
+from ._values import Event, Expect, GroupInfo, Loaded, Model, ParkedStream, Receipt, S, Word
+from ._worker import Consumers
+
+
+def connect(addresses: str | Sequence[str], **options: Unpack[Options]) -> "Store":
+    """Connects to the first node that answers. An address is host:port or a redis[s]:// URL."""
+    client = Client(Threads(), addresses, options)
+    run(client.open())
+    return Store(client, set(), None)
+
+
+class Store:
+    """A database. Threads and forked processes can share it."""
+
+    def __init__(self, client: Client, workers: set[Consumers], key: str | None) -> None:
+        self._client = client
+        self._workers = workers
+        self._key = key
+
+    @property
+    def database_id(self) -> str:
+        """Save this id with positions, and pass it to `connect` to detect a restore."""
+        return self._client.database_id
+
+    def keyed(self, key: str) -> "Store":
+        """Returns a store whose streams all have this key. It shares the connections."""
+        if not key:
+            raise Invalid("the key is empty: pass a name such as 'ledger'")
+        return Store(self._client, self._workers, key)
+
+    def append(
+        self, stream: str, events: object, *, expect: Expect | None = None, id: str | None = None
+    ) -> Receipt:
+        """Stores an event or a list of events atomically, and at most once for each `id`."""
+        return run(_write.append(self._client, self._key, stream, events, expect, id))
+
+    def transact(
+        self, decide: Callable[["Transaction"], object], *, id: str | None = None
+    ) -> Receipt:
+        """Stores what `decide` appends, and runs it again if anything that it read has changed.
+
+        `decide` must have no side effects. If `id` is already stored, that write's receipt is
+        returned, whatever `decide` concludes now.
+        """
+        work = _transact.transact(self._client, self._key, lambda tx: decide(Transaction(tx)), id)
+        return run(work)
+
+    def load(self, model: Model[S], stream: str) -> Loaded[S]:
+        """Returns the state and version of a stream."""
+        return run(_load.load(self._client, self._key, model, stream))
+
+    def read(
+        self, stream: str, *, start: int | None = None, backward: bool = False, follow: bool = False
+    ) -> "Reader":
+        """Iterates over a stream from the version `start`. `follow` waits for new events."""
+        return Reader(
+            StreamPager(self._client, self._key, stream, start, backward=backward, follow=follow)
+        )
+
+    def read_all(
+        self,
+        *filters: Filter,
+        after: str | None = None,
+        backward: bool = False,
+        follow: bool = False,
+        **match: Unpack[Match],
+    ) -> "Reader":
+        """Iterates over the events of all keys in one order, after a position or "latest"."""
+        return Reader(
+            AllPager(self._client, filters, match, after, backward=backward, follow=follow)
+        )
+
+    def written(self, id: str, *, stream: str | None = None) -> Receipt | None:
+        """Finds a write. Name one of its streams, unless the store has only one key."""
+        return run(_write.written(self._client, self._key or stream, id))
+
+    def group(self, name: str, *filters: Filter, **options: Unpack[GroupOptions]) -> "Group":
+        """Creates or opens a consumer group. Times are in seconds."""
+        commands = GroupCommands(self._client, name)
+        run(commands.open(filters, options))
+        return Group(commands, self._workers)
+
+    def call(self, *words: Word) -> Any:
+        """Sends any other command once, and returns its reply with strings as bytes."""
+        return run(self._client.call(words))
+
+    def close(self) -> None:
+        """Stops workers, ends waiting reads and closes the connections, also of keyed stores."""
+        run(_worker.close(self._client, self._workers))
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+
+class Transaction:
+    """The argument of `decide`. Everything that it reads becomes a condition of its write."""
+
+    def __init__(self, decision: _transact.Decision) -> None:
+        self._decision = decision
+
+    def load(self, model: Model[S], stream: str) -> S:
+        """Returns the state of a stream, including what this transaction has appended to it."""
+        return run(self._decision.load(model, stream))
+
+    def query(self, *filters: Filter, **match: Unpack[Match]) -> list[Event]:
+        """Returns the matching stored events of the store's key."""
+        return run(self._decision.query(filters, match))
+
+    def require_none(self, *filters: Filter, **match: Unpack[Match]) -> None:
+        """Makes the write fail with `Conflict` if a stored event of the store's key matches."""
+        self._decision.require_none(filters, match)
+
+    def append(self, stream: str, events: object) -> None:
+        """Adds an event or a list of events to the write."""
+        self._decision.append(stream, events)
+
+
+class Reader:
+    """An iterator of events for one consumer. After an error, it continues at the same place."""
+
+    def __init__(self, pager: Pager) -> None:
+        self._pager = pager
+
+    def __iter__(self) -> Self:
+        return self
+
+    def __next__(self) -> Event:
+        event = run(self._pager.next_event())
+        if event is None:
+            raise StopIteration
+        return event
+
+    def pages(self) -> Iterator[list[Event]]:
+        """Yields lists of events. Those of a forward `read_all` never split a transaction."""
+        while page := run(self._pager.next_page()):
+            yield page
+
+
+class Group:
+    """A consumer group, which delivers each event at least once to one of its workers."""
+
+    def __init__(self, commands: GroupCommands, workers: set[Consumers]) -> None:
+        self.name = commands.name
+        self._commands = commands
+        self._workers = workers
+
+    def start(
+        self,
+        handler: Callable[[Event], object],
+        *,
+        concurrency: int = 1,
+        handler_timeout: float = HANDLER_TIMEOUT_SECONDS,
+    ) -> "Worker":
+        """Calls `handler` for each event in the background, and again later if it fails."""
+        arguments = (self._commands, self._workers, handler, concurrency, handler_timeout)
+        return Worker(Consumers(*arguments, in_batches=False))
+
+    def start_batches(
+        self,
+        handler: Callable[[list[Event]], object],
+        *,
+        concurrency: int = 1,
+        handler_timeout: float = HANDLER_TIMEOUT_SECONDS,
+    ) -> "Worker":
+        """Calls `handler` with whole transactions. The group must not have tries or lanes."""
+        arguments = (self._commands, self._workers, handler, concurrency, handler_timeout)
+        return Worker(Consumers(*arguments, in_batches=True))
+
+    def wait(self, receipt: Receipt, *, timeout: float = TIMEOUT_SECONDS) -> None:
+        """Waits until the group has handled a write, or raises `WaitTimeout` or `Parked`."""
+        run(self._commands.wait(receipt, timeout))
+
+    def info(self) -> GroupInfo:
+        """Returns the group's progress and settings."""
+        return run(self._commands.info())
+
+    def update(self, **options: Unpack[UpdateOptions]) -> None:
+        """Changes the given settings. None turns `tries` or `revisit` off."""
+        run(self._commands.update(options))
+
+    def seek(self, to: Target, *filters: Filter, **options: Unpack[SeekOptions]) -> None:
+        """Moves the group, and drops its parked streams. A filter replaces the old one."""
+        run(self._commands.seek(to, filters, options))
+
+    def parked(self) -> list[ParkedStream]:
+        """Returns up to 10,000 parked streams."""
+        return run(self._commands.parked())
+
+    def retry(self, stream: str | None = None, *, start: int | None = None) -> int:
+        """Retries all parked streams, or one from the version `start`. Returns their number."""
+        return run(self._commands.retry(stream, start))
+
+
+class Worker:
+    """Handles events until `stop` or a permanent error, which `stop` and `join` raise."""
+
+    def __init__(self, consumers: Consumers) -> None:
+        self._consumers = consumers
+
+    def stop(self) -> None:
+        """Waits for the running handlers, and gives the other events back to the group."""
+        run(self._consumers.stop())
+
+    def join(self) -> None:
+        """Waits until the worker has stopped."""
+        run(self._consumers.join())
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.stop()

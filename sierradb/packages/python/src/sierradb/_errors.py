@@ -1,0 +1,123 @@
+"""The exceptions of the package, and their translation from error replies."""
+
+import re
+from typing import Literal
+
+_WRONG_VERSION = re.compile(
+    r"current stream version is (\w+) but expected (\w+) for partition key \S+ and stream id (.*)"
+)
+_BROKEN_CONDITION = re.compile(r"event (\d+) of partition ")
+
+
+class Error(Exception):
+    """The base class of all errors. `code` is the server's error code, if it sent one."""
+
+    def __init__(self, message: str, *, code: str | None = None) -> None:
+        super().__init__(message)
+        self.code = code
+
+
+class Conflict(Error):
+    """A stream has another version than expected, or the event at `sequence` broke a condition."""
+
+    def __init__(
+        self,
+        message: str,
+        *,
+        stream: str | None = None,
+        expected: int | Literal["empty", "exists"] | None = None,
+        actual: int | Literal["empty"] | None = None,
+        sequence: int | None = None,
+    ) -> None:
+        super().__init__(message, code="WRONGVER")
+        self.stream = stream
+        self.expected = expected
+        self.actual = actual
+        self.sequence = sequence
+
+
+class DuplicateId(Error):
+    """The write id belongs to a write with other events."""
+
+
+class Invalid(Error):
+    """An argument or a stored event is invalid, or the server is not supported."""
+
+
+class Denied(Error):
+    """The login or the server's certificate was refused, or the user lacks a permission."""
+
+
+class NotFound(Error):
+    """The group or another named object does not exist."""
+
+
+class Unavailable(Error):
+    """The time for retries ran out. This call has stored no events."""
+
+
+class OutcomeUnknown(Error):
+    """The write may have been stored, or may still be. Repeat the call with `id`."""
+
+    def __init__(self, message: str, *, id: str | None = None, code: str | None = None) -> None:
+        super().__init__(message, code=code)
+        self.id = id
+
+
+class DatabaseChanged(Error):
+    """The server has another database, for example after a restore."""
+
+
+class Closed(Error):
+    """The store is closed. This call has stored no events."""
+
+
+class _StreamError(Error):
+    # pickle passes only the message, and sets the attributes afterwards.
+    def __init__(self, message: str, *, stream: str = "") -> None:
+        super().__init__(message)
+        self.stream = stream
+
+
+class Removed(_StreamError):
+    """A load needs events of `stream` that are erased or trimmed."""
+
+
+class Parked(_StreamError):
+    """The group will not handle the write until `stream` is retried."""
+
+
+class WaitTimeout(_StreamError):
+    """The group has not handled the write's events of `stream` in time."""
+
+
+class Park(Exception):
+    """A handler raises this to park its event's stream. The server stores the reason as given."""
+
+    def __init__(self, reason: str = "Park") -> None:
+        super().__init__(reason)
+
+
+_CLASSES: dict[str | None, type[Error]] = {
+    "DUPEVENT": DuplicateId,
+    "NOTFOUND": NotFound,
+    "TIMEOUT": OutcomeUnknown,
+    **dict.fromkeys(("NOAUTH", "WRONGPASS", "NOPERM"), Denied),
+    **dict.fromkeys(("TRYAGAIN", "CLUSTERDOWN", "MISCONF", "READERR", "WRITEERR"), Unavailable),
+}
+
+
+def from_reply(code: str | None, text: str) -> Error:
+    if code != "WRONGVER":
+        return _CLASSES.get(code, Invalid)(text, code=code)
+    if match := _WRONG_VERSION.match(text):
+        actual, expected, stream = match.groups()
+        word: Literal["empty", "exists"] = "exists" if expected == "exists" else "empty"
+        return Conflict(
+            text,
+            stream=stream,
+            expected=int(expected) if expected.isdigit() else word,
+            actual=int(actual) if actual.isdigit() else "empty",
+        )
+    match = _BROKEN_CONDITION.match(text)
+    return Conflict(text, sequence=int(match[1]) if match else None)

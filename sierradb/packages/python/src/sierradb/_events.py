@@ -1,0 +1,125 @@
+"""Converts events to their form in requests, and from their forms in replies."""
+
+from collections.abc import Iterator, Sequence
+from datetime import UTC, datetime, timedelta
+from typing import Any, NamedTuple
+
+import msgspec
+
+from ._codec import Codec
+from ._errors import Invalid
+from ._values import Event, NewEvent, Word
+
+SNAPSHOT_PREFIX = "snapshot-"
+SNAPSHOT_TYPE = "Snapshot"
+_EPOCH = datetime.fromtimestamp(0, UTC)
+
+
+class Row(NamedTuple):
+    """A stored event that is not decoded yet. The names are those of the server."""
+
+    stream_id: bytes
+    event_name: bytes
+    stream_version: int
+    partition_id: int
+    partition_sequence: int
+    event_id: bytes
+    timestamp: int
+    metadata: bytes
+    payload: bytes | None
+    tags: Sequence[bytes]
+
+    @property
+    def is_snapshot(self) -> bool:
+        is_named = self.event_name == SNAPSHOT_TYPE.encode()
+        return is_named and self.stream_id.startswith(SNAPSHOT_PREFIX.encode())
+
+
+FIELDS = ("FIELDS", len(Row._fields), *Row._fields)
+_MAP_KEYS = [name.encode() for name in Row._fields[:-2]]
+
+
+class Encoded(NamedTuple):
+    stream: str
+    type: str
+    payload: bytes
+    metadata: bytes
+    tags: Sequence[str]
+
+
+def key_words(key: str | None) -> tuple[Word, ...]:
+    return () if key is None else ("KEY", key)
+
+
+def check_stream(stream: str) -> None:
+    if not isinstance(stream, str):
+        raise Invalid(f"a stream's name must be a string, not {type(stream).__name__}")
+
+
+def encode(codec: Codec, stream: str, events: Any, trace: dict[str, str]) -> list[Encoded]:
+    check_stream(stream)
+    # A named tuple is one event.
+    is_many = type(events) in (list, tuple) or isinstance(events, Iterator)
+    encoded = []
+    for given in events if is_many else (events,):
+        event = given if isinstance(given, NewEvent) else NewEvent(given)
+        name = codec.type_of(type(event.data)) if event.type is None else event.type
+        try:
+            own = event.metadata or {}
+            entries = dict(own) if "traceparent" in own else {**own, **trace}
+            metadata = msgspec.json.encode(entries) if entries else b""
+            payload = codec.encode(name, event.data)
+        except Exception as error:
+            raise Invalid(f"failed to encode an event of type {name}: {error}") from error
+        tags = (event.tags,) if isinstance(event.tags, str) else tuple(event.tags)
+        encoded.append(Encoded(stream, name, payload, metadata, tags))
+    return encoded
+
+
+def undecodable(stream: str, version: int, error: Exception) -> Invalid:
+    return Invalid(
+        f"failed to decode version {version} of stream {stream!r} ({error}): "
+        "change its class, or upgrade it in a codec"
+    )
+
+
+def decode_metadata(metadata: bytes) -> dict[str, Any]:
+    try:
+        return msgspec.json.decode(metadata, type=dict) if metadata else {}
+    except (msgspec.DecodeError, UnicodeError, RecursionError):
+        return {}  # other clients can store any bytes
+
+
+def decode_row(codec: Codec, row: Row, delivery: int | None = None) -> Event:
+    stream, name = row.stream_id.decode(), row.event_name.decode()
+    try:
+        data = None if row.payload is None else codec.decode(name, row.payload)
+    except Exception as error:
+        raise undecodable(stream, row.stream_version, error) from error
+    return Event(
+        type=name,
+        data=data,
+        tags=tuple(map(bytes.decode, row.tags)),
+        metadata=decode_metadata(row.metadata),
+        id=row.event_id.decode(),
+        stream=stream,
+        version=row.stream_version,
+        partition=row.partition_id,
+        sequence=row.partition_sequence,
+        time=_EPOCH + timedelta(milliseconds=row.timestamp),
+        is_erased=row.payload is None,
+        delivery=delivery,
+    )
+
+
+def decode_maps(codec: Codec, maps: Sequence[dict[bytes, Any]]) -> list[Event]:
+    """Decodes the events of a command that has no FIELDS, and leaves out snapshots."""
+    events = []
+    for entry in maps:
+        payload = None if entry.get(b"erased") else entry[b"payload"]
+        row = Row._make((*map(entry.get, _MAP_KEYS), payload, entry.get(b"tags", ())))
+        if not row.is_snapshot:
+            events.append(decode_row(codec, row))
+            if position := entry.get(b"position"):
+                events[-1].position = position.decode()
+    return events

@@ -1,0 +1,64 @@
+"""Filters, and their translation to the arguments of a command."""
+
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Any, TypedDict, Unpack
+
+from ._codec import Codec
+from ._errors import Invalid
+from ._values import Word, check_names
+
+_KEYWORDS = {"type": "NAME", "prefix": "PREFIX", "tags": "TAG"}
+_Type = str | type
+Alternative = tuple[Word, ...]
+
+
+class Match(TypedDict, total=False):
+    type: _Type | Sequence[_Type]
+    prefix: str | Sequence[str]
+    tags: str | Sequence[str]
+
+
+class Filter:
+    """Matches events with one of the types, one of the stream prefixes and all of the tags.
+
+    Calls take these keywords directly, or several filters as alternatives.
+    """
+
+    def __init__(self, **match: Unpack[Match]) -> None:
+        check_names(match, Match)
+        self.match = match
+
+    def __repr__(self) -> str:
+        return f"Filter({', '.join(f'{name}={value!r}' for name, value in self.match.items())})"
+
+
+def alternatives(
+    codec: Codec, filters: Sequence[Filter], keywords: Mapping[str, Any]
+) -> list[Alternative]:
+    """Returns the arguments of each alternative. Keywords of other options are ignored."""
+    own = _arguments(codec, keywords)
+    if (own and filters) or not all(isinstance(each, Filter) for each in filters):
+        raise Invalid("give either Filter objects, or the keywords type, prefix and tags")
+    found = [_arguments(codec, each.match) for each in filters] or [own]
+    return found if all(found) else [()]
+
+
+def joined(alternatives: Sequence[Alternative]) -> list[Word]:
+    return [word for alternative in alternatives for word in ("OR", *alternative)][1:]
+
+
+def _arguments(codec: Codec, match: Mapping[str, Any]) -> Alternative:
+    words: list[Word] = []
+    for name, keyword in _KEYWORDS.items():
+        if name not in match:
+            continue
+        given = match[name]
+        is_one = isinstance(given, str | bytes | type) or not isinstance(given, Iterable)
+        values = [given] if is_one else list(given)
+        if name == "type":
+            values = [codec.type_of(each) if isinstance(each, type) else each for each in values]
+        if not values or not all(isinstance(value, str) for value in values):
+            raise Invalid(f"`{name}` needs one or more strings: omit it to match all events")
+        for value in values:
+            words += (keyword, value)
+    return tuple(words)

@@ -1,0 +1,36 @@
+"""The limits and intervals of the client. The manual's page on Store lists them too."""
+
+SERVER_VERSION_MIN = (0, 7, 0)
+
+# A request is not retried after this time. One attempt gets a third of it, which by default is
+# longer than the 8 s for which a server waits for a commit.
+TIMEOUT_SECONDS = 30.0
+ATTEMPTS_PER_TIMEOUT = 3
+RETRY_PAUSE_MIN_SECONDS = 0.02
+RETRY_PAUSE_MAX_SECONDS = 1.0
+
+# Further requests wait for a connection until their timeout. Further idle connections are closed.
+CONNECTIONS_MAX = 32
+BLOCKING_CONNECTIONS_MAX = 256
+IDLE_CONNECTIONS_MAX = 64
+
+# A blocking read is sent again after this time, which shows that the server is alive.
+BLOCK_SECONDS = 2.0
+# A thread or task that waits checks this often whether it should stop.
+TICK_SECONDS = 0.05
+# The interval for reads that the server cannot block on.
+POLL_SECONDS = 0.2
+
+PAGE_EVENTS = 500
+SNAPSHOT_INTERVAL = 100
+STREAM_BYTES_MAX = 255
+
+# After this many repeated decisions, transact raises the last conflict.
+CONFLICT_RETRIES_MAX = 10
+CONFLICT_PAUSE_MIN_SECONDS = 0.01
+CONFLICT_PAUSE_MAX_SECONDS = 1.0
+
+CONCURRENCY_MAX = 256
+HANDLER_TIMEOUT_SECONDS = 300.0
+FAIL_DELAY_MIN_SECONDS = 0.1
+FAIL_DELAY_MAX_SECONDS = 30.0

@@ -1,0 +1,133 @@
+"""Pages through a stream or through all events.
+
+A pager advances only after it has decoded a page, so a failed or cancelled read can be continued.
+A generator would end silently instead.
+"""
+
+import re
+from abc import ABC, abstractmethod
+from collections import deque
+from collections.abc import Sequence
+
+from . import _limits as limits
+from ._client import Client
+from ._errors import Invalid
+from ._events import FIELDS, Row, check_stream, decode_maps, decode_row, key_words
+from ._filter import Filter, Match, alternatives, joined
+from ._values import Event, Word, check_names
+
+_BLOCK = ("BLOCK", round(limits.BLOCK_SECONDS * 1000))
+# EREAD takes these words for options instead of streams.
+_EREAD_KEYWORDS = ("FROM", "COUNT", "BYTES", "BLOCK", "PARTITION_KEY")
+
+
+class Pager(ABC):
+    def __init__(self, client: Client, *, backward: bool, follow: bool) -> None:
+        if backward and follow:
+            raise Invalid("a read cannot follow new events backward: choose one of the two")
+        self._client = client
+        self._backward = backward
+        self._follow = follow
+        self._has_more = True
+        self._events: deque[Event] = deque()
+
+    async def next_event(self) -> Event | None:
+        if not self._events:
+            self._events.extend(await self.next_page())
+        return self._events.popleft() if self._events else None
+
+    async def next_page(self) -> list[Event]:
+        """Returns an empty list only at the end."""
+        page = list(self._events)
+        self._events.clear()
+        while not page and (self._has_more or self._follow):
+            page = await self._fetch()
+        return page
+
+    @abstractmethod
+    async def _fetch(self) -> list[Event]: ...
+
+
+class StreamPager(Pager):
+    def __init__(
+        self,
+        client: Client,
+        key: str | None,
+        stream: str,
+        start: int | None,
+        *,
+        backward: bool,
+        follow: bool,
+    ) -> None:
+        super().__init__(client, backward=backward, follow=follow)
+        check_stream(stream)
+        if start is not None and (type(start) is not int or start < 0):
+            raise Invalid(f"start must be a version, not {start!r}")
+        self._key = key
+        self._stream = stream
+        self._next: Word = start if start is not None else "+" if backward else 0
+        self._partition_key: tuple[Word, ...] = ()
+
+    async def _fetch(self) -> list[Event]:
+        if not self._has_more:
+            await self._wait()
+        span = ("-", self._next, "REV") if self._backward else (self._next, "+")
+        options = (*key_words(self._key), "COUNT", limits.PAGE_EVENTS, *FIELDS)
+        words = ("ESCAN", self._stream, *span, *options)
+        page = await self._client.request(words, self._key or self._stream)
+        if self._follow and b"ahead" in page:
+            raise Invalid(
+                f"the next version of stream {self._stream!r} is {page[b'ahead']}, so following "
+                f"it from {self._next!r} would skip events: check where `start` comes from"
+            )
+        events = [decode_row(self._client.codec, Row._make(row)) for row in page[b"events"]]
+        if events:
+            self._next = events[-1].version + (-1 if self._backward else 1)
+        self._has_more = page[b"has_more"]
+        return events
+
+    async def _wait(self) -> None:
+        client, key, stream = self._client, self._key, self._stream
+        # EREAD needs the UUID of a key, which the server reveals once the stream exists.
+        if key and not self._partition_key:
+            info = await client.request(("ESINFO", stream, "KEY", key), key)
+            self._partition_key = ("PARTITION_KEY", info[b"partition_key"]) if info else ()
+        if (key and not self._partition_key) or stream.upper() in _EREAD_KEYWORDS:
+            await client.pause(limits.POLL_SECONDS)
+        else:
+            source = ("STREAMS", stream, *self._partition_key)
+            words = ("EREAD", *source, "FROM", self._next, "COUNT", 1, *_BLOCK)
+            await client.request(words, key or stream, block=limits.BLOCK_SECONDS)
+
+
+class AllPager(Pager):
+    def __init__(
+        self,
+        client: Client,
+        filters: Sequence[Filter],
+        match: Match,
+        after: str | None,
+        *,
+        backward: bool,
+        follow: bool,
+    ) -> None:
+        super().__init__(client, backward=backward, follow=follow)
+        check_names(match, Match)
+        if after is not None and not re.fullmatch("latest|[0-9a-f]{36}", str(after)):
+            raise Invalid(f"after must be the position of an event or 'latest', not {after!r}")
+        self._cursor: Word = after or ("LATEST" if backward else 0)
+        self._filter = joined(alternatives(client.codec, filters, match))
+
+    async def _fetch(self) -> list[Event]:
+        order = ("ORDERED", "WITHPOSITION", "REV" if self._backward else "WHOLE")
+        words = ("EALL", self._cursor, *order, *self._filter, "COUNT", limits.PAGE_EVENTS)
+        # The first request never blocks, because its retry would give LATEST another meaning.
+        if self._has_more:
+            page = await self._client.request(words)
+        else:
+            page = await self._client.request((*words, *_BLOCK), block=limits.BLOCK_SECONDS)
+        events = decode_maps(self._client.codec, page[b"events"])
+        if events:
+            self._client.observe(events[0 if self._backward else -1].position or "")
+        self._cursor, self._has_more = page[b"cursor"], page[b"has_more"]
+        return events

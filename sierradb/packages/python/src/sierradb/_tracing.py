@@ -1,0 +1,56 @@
+"""Carries the W3C trace context from writers to handlers, if OpenTelemetry is installed."""
+
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+
+from ._values import Event
+
+KEYS = ("traceparent", "tracestate")
+
+try:
+    from opentelemetry import trace
+    from opentelemetry.context import Context
+    from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
+except ImportError:
+    _is_installed = False
+else:
+    _is_installed = True
+    # The global propagator would also store baggage, which can contain personal data.
+    _propagator = TraceContextTextMapPropagator()
+    _tracer = trace.get_tracer("sierradb")
+
+
+def current() -> dict[str, str]:
+    """Returns the metadata that identifies the current span, if there is one."""
+    carrier: dict[str, str] = {}
+    if _is_installed:
+        _propagator.inject(carrier)
+    return carrier
+
+
+@contextmanager
+def handler_span(group: str, events: Sequence[Event]) -> Iterator[None]:
+    if not _is_installed:
+        yield
+        return
+    links = {}
+    for event in events:
+        carrier = {key: text for key in KEYS if isinstance(text := event.metadata.get(key), str)}
+        writer = trace.get_current_span(_propagator.extract(carrier, Context())).get_span_context()
+        if writer.is_valid:
+            links[carrier["traceparent"]] = trace.Link(writer)
+    with _tracer.start_as_current_span(
+        f"process {group}",
+        context=Context(),
+        kind=trace.SpanKind.CONSUMER,
+        links=list(links.values()),
+        attributes={"messaging.system": "sierradb", "messaging.consumer.group.name": group},
+        # The message of an exception can contain personal data.
+        record_exception=False,
+        set_status_on_exception=False,
+    ) as span:
+        try:
+            yield
+        except Exception as error:
+            span.set_status(trace.StatusCode.ERROR, type(error).__name__)
+            raise

@@ -1,0 +1,186 @@
+"""Runs a decision, and stores its events only if everything that it has read is unchanged."""
+
+from collections.abc import Callable, Sequence
+
+from . import _limits as limits
+from . import _tracing as tracing
+from ._client import Client, backoff, jitter
+from ._errors import Closed, Conflict, DatabaseChanged, DuplicateId, Invalid, Unavailable
+from ._events import Encoded, check_stream, decode_maps, encode, key_words
+from ._filter import Alternative, Filter, Match, alternatives, joined
+from ._load import load
+from ._runtime import Unfinished
+from ._values import Event, Model, Receipt, S, Version, Word, check_names
+from ._write import write, write_id, written
+
+
+class Decision:
+    """Records what one run of `decide` reads and appends."""
+
+    def __init__(self, client: Client, key: str | None, trace: dict[str, str]) -> None:
+        self._client = client
+        self._key = key
+        self._trace = trace
+        self._versions: dict[str, Version] = {}
+        self._queries: dict[Alternative, int] = {}
+        self.forbidden: list[Alternative] = []
+        self.events: list[Encoded] = []
+        self.first_stream: str | None = None
+        self.read_count = 0
+        self.is_over = False
+
+    async def load(self, model: Model[S], stream: str) -> S:
+        self._touch(stream)
+        state, version = await load(self._client, self._key, model, stream)
+        self._check_running()
+        self.read_count += 1
+        # If two loads disagree, the older version makes the decision run again.
+        known = self._versions.get(stream, version)
+        is_empty = isinstance(known, str) or isinstance(version, str)
+        self._versions[stream] = "empty" if is_empty else min(known, version)
+        for event in self.events:
+            if event.stream == stream:
+                state = model.evolve(state, self._client.codec.decode(event.type, event.payload))
+        return state
+
+    async def query(self, filters: Sequence[Filter], match: Match) -> list[Event]:
+        wanted = self._alternatives(filters, match)
+        events, end = await self._search(joined(wanted), 0)
+        self._check_running()
+        self.read_count += 1
+        for alternative in wanted:
+            self._queries[alternative] = min(end, self._queries.get(alternative, end))
+        return events
+
+    def require_none(self, filters: Sequence[Filter], match: Match) -> None:
+        if not filters and not match:
+            raise Invalid("require_none needs a filter, such as tags='name:ada'")
+        self.forbidden += self._alternatives(filters, match)
+
+    def append(self, stream: str, events: object) -> None:
+        self._touch(stream)
+        self.events += encode(self._client.codec, stream, events, self._trace)
+
+    async def commit(self, id: str) -> Receipt:
+        if self.forbidden:
+            await self._search_key()
+        checks: list[Word] = []
+        for stream, version in self._versions.items():
+            checks += (b"CHECK", b"STREAM", stream, version)
+        for alternative, start in (self._queries | dict.fromkeys(self.forbidden, 0)).items():
+            checks += (b"CHECK", *alternative, b"FROM", start)
+        return await write(self._client, self._key, id, checks, self.events)
+
+    async def find_change(self) -> Conflict | None:
+        """Reads again. Without a change, all reads were true at the time of the last one."""
+        for stream, expected in self._versions.items():
+            words = ("ESVER", stream, *key_words(self._key))
+            found = await self._client.request(words, self._key or stream)
+            actual: Version = "empty" if found is None else found
+            if actual != expected:
+                message = f"stream {stream!r} has changed during the decision"
+                return Conflict(message, stream=stream, expected=expected, actual=actual)
+        for alternative, start in self._queries.items():
+            events, _ = await self._search(alternative, start)
+            if events:
+                message = "the result of a query has changed during the decision"
+                return Conflict(message, sequence=events[0].sequence)
+        return None
+
+    async def _search(self, filter: Sequence[Word], start: int) -> tuple[list[Event], int]:
+        key = await self._search_key()
+        events: list[Event] = []
+        while True:
+            words = ("EREAD", "KEY", key, "FROM", start, *filter, "COUNT", limits.PAGE_EVENTS)
+            page = await self._client.request(words, key)
+            events += decode_maps(self._client.codec, page[b"events"])
+            (start,) = page[b"next"].values()
+            if not page[b"has_more"]:
+                return events, start
+
+    async def _search_key(self) -> str:
+        if self._key is None and not await self._client.is_single():
+            raise Invalid(
+                "query and require_none search one key: use store.keyed(name), "
+                "or a database created with --key-rule single"
+            )
+        return self._key or "single"  # under that rule, every name gives the same key
+
+    def _alternatives(self, filters: Sequence[Filter], match: Match) -> list[Alternative]:
+        self._check_running()
+        check_names(match, Match)
+        return alternatives(self._client.codec, filters, match)
+
+    def _touch(self, stream: str) -> None:
+        self._check_running()
+        check_stream(stream)
+        self.first_stream = self.first_stream or stream
+
+    def _check_running(self) -> None:
+        if self.is_over:
+            raise Invalid("the transaction is over: use it only until `decide` returns")
+
+
+async def transact(
+    client: Client, key: str | None, decide: Callable[[Decision], object], given_id: str | None
+) -> Receipt:
+    client.check_open()
+    id, trace = write_id(given_id), tracing.current()
+    id_key = key
+    conflicts = 0
+    while True:
+        decision = Decision(client, key, trace)
+        failure = None
+        try:
+            await client.runtime.invoke(decide, decision)
+        except (Unfinished, Closed, DatabaseChanged, Unavailable):
+            raise  # these are not the decision's answer, and a lookup would not help
+        except Exception as error:
+            failure = error
+        finally:
+            decision.is_over = True
+        # All streams of a write have the same key, so any of them finds its id.
+        id_key = key or decision.first_stream or id_key
+
+        if failure is None and decision.events:
+            try:
+                return await decision.commit(id)
+            except DuplicateId:
+                if receipt := await written(client, id_key, id):
+                    return receipt
+                raise
+            except Conflict as error:
+                # With unchanged reads, another run would break require_none again.
+                may_be_final = decision.forbidden and error.sequence is not None
+                if may_be_final and not await decision.find_change():
+                    raise
+                conflict = error
+        else:
+            if given_id is not None and (receipt := await _earlier_write(client, id_key, id)):
+                return receipt
+            # Several reads can show a state that never existed, such as half of a transfer.
+            change = await decision.find_change() if decision.read_count > 1 else None
+            if change is None:
+                if failure is not None:
+                    raise failure
+                return Receipt(id, {}, {}, partition=None, position=None, repeated=False)
+            conflict = change
+
+        conflicts += 1
+        if conflicts > limits.CONFLICT_RETRIES_MAX:
+            raise conflict from failure
+        pause = backoff(
+            conflicts, limits.CONFLICT_PAUSE_MIN_SECONDS, limits.CONFLICT_PAUSE_MAX_SECONDS
+        )
+        await client.pause(jitter(pause))
+
+
+async def _earlier_write(client: Client, key: str | None, id: str) -> Receipt | None:
+    try:
+        return await written(client, key, id)
+    except Invalid as error:
+        # Only the rule `single` has ids without a key. Under other rules, a decision that rejects
+        # its input before it names a stream must still report its own error.
+        if key is None and error.code == "INVALIDARG":
+            return None
+        raise

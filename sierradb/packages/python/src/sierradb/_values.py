@@ -1,0 +1,151 @@
+"""The values that applications pass to a store and get from it."""
+
+import math
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import KW_ONLY, dataclass
+from datetime import datetime
+from typing import Any, Generic, Literal, NamedTuple, TypeVar, get_type_hints
+
+from ._errors import Invalid
+
+S = TypeVar("S")
+Word = str | bytes | int
+Version = int | Literal["empty"]
+Expect = int | Literal["empty", "exists"]
+
+
+@dataclass(slots=True)
+class NewEvent:
+    """An event to append, with tags or metadata. `type` defaults to that of the data's class."""
+
+    data: object
+    _: KW_ONLY
+    type: str | None = None
+    tags: str | Sequence[str] = ()
+    metadata: Mapping[str, object] | None = None
+
+
+@dataclass(slots=True)
+class Event:
+    """A stored event. `data` is None if the event is erased or its type is unknown."""
+
+    type: str
+    data: Any
+    tags: tuple[str, ...]
+    metadata: dict[str, Any]
+    id: str
+    stream: str
+    version: int
+    partition: int
+    sequence: int
+    time: datetime
+    is_erased: bool
+    position: str | None = None
+    """The place in the order of all events. Only `read_all` sets it."""
+    delivery: int | None = None
+    """The fencing token of a consumer group. Only workers set it."""
+
+
+@dataclass(slots=True)
+class Receipt:
+    """Describes a write. `versions` and `sequences` have the last event of each stream.
+
+    Both are empty if a transaction appended nothing.
+    """
+
+    id: str
+    versions: dict[str, int]
+    sequences: dict[str, int]
+    partition: int | None
+    position: str | None
+    repeated: bool
+
+
+class Model(Generic[S]):
+    """Computes a state from the data of a stream's events.
+
+    `snapshot` turns snapshots on and names their schema. Change it whenever the state's format or
+    `evolve` changes. Snapshots are decoded as the return annotation of `evolve`, or without one as
+    the class of the initial state.
+    """
+
+    def __init__(
+        self,
+        initial: Callable[[], S],
+        evolve: Callable[[S, Any], S],
+        *,
+        snapshot: str | None = None,
+    ) -> None:
+        if not callable(initial):
+            raise Invalid("initial must be a function that returns a new state, such as lambda: 0")
+        self.initial = initial
+        self.evolve = evolve
+        self.snapshot = snapshot
+        self.state_type: Any = None
+        if snapshot is not None:
+            try:
+                self.state_type = get_type_hints(evolve)["return"]
+            except (KeyError, NameError, TypeError):
+                self.state_type = type(initial())
+
+
+class Loaded(NamedTuple, Generic[S]):
+    """The state of a stream, and the version that the next append should expect."""
+
+    state: S
+    version: Version
+
+
+@dataclass(frozen=True)
+class PartitionInfo:
+    """The progress of a group in one partition. `resumes_in` is in seconds."""
+
+    partition: int
+    next: int
+    lag: int
+    consumer: str | None
+    tries: int
+    parked: int
+    resumes_in: float
+    last_error: str | None
+
+
+@dataclass(frozen=True)
+class GroupInfo:
+    """The progress and settings of a group. Times are in seconds."""
+
+    lag: int
+    parked: int
+    paused: bool
+    lease: float
+    tries: int | None
+    delay: float
+    revisit: float | None
+    lanes: int
+    partitions: list[PartitionInfo]
+
+
+@dataclass(frozen=True)
+class ParkedStream:
+    """A stream that a group holds back, and its first waiting event."""
+
+    stream: str
+    version: int
+    partition: int
+    sequence: int
+    reason: str
+    retrying: bool
+
+
+def check_names(given: Mapping[str, object], allowed: type) -> None:
+    """Refuses keyword arguments that a TypedDict lacks, which Python itself does not check."""
+    for name in given:
+        if name not in allowed.__annotations__:
+            names = ", ".join(allowed.__annotations__)
+            raise TypeError(f"unexpected keyword argument {name!r}: use one of {names}")
+
+
+def check_seconds(name: str, value: object) -> float:
+    if not isinstance(value, int | float) or not 0 <= value < math.inf:
+        raise Invalid(f"{name} must be a number of seconds, not {value!r}")
+    return value

@@ -1,0 +1,137 @@
+"""Stores events under a write id, and finds the writes of earlier calls."""
+
+import os
+from collections.abc import Sequence
+from typing import Any
+
+from . import _tracing as tracing
+from ._client import Client
+from ._codec import Codec
+from ._errors import Denied, DuplicateId, Invalid
+from ._events import FIELDS, Encoded, Row, decode_metadata, encode, key_words
+from ._values import Expect, Receipt, Word
+
+
+def write_id(given: str | None) -> str:
+    if given is None:
+        return os.urandom(16).hex()
+    # The server takes `*` for a write without an id, which a retry would store twice.
+    if not isinstance(given, str) or given in ("", "*"):
+        raise Invalid(f"a write id must be a string of 1 to 255 bytes except '*', not {given!r}")
+    return given
+
+
+async def write(
+    client: Client,
+    key: str | None,
+    id: str,
+    checks: Sequence[Word],
+    events: Sequence[Encoded],
+    timeout: float | None = None,
+) -> Receipt:
+    words: list[Word] = [b"EWRITE", id, b"STRICT", b"WITHPOSITION"]
+    if client.position:
+        words += (b"AFTER", client.position)
+    words += key_words(key)
+    words += checks
+    for stream, name, payload, metadata, tags in events:
+        words += (b"EVENT", stream, name, b"PAYLOAD", payload)
+        if metadata:
+            words += (b"METADATA", metadata)
+        for tag in tags:
+            words += (b"TAG", tag)
+    reply = await client.request(words, key or events[0].stream, write_id=id, timeout=timeout)
+    return _receipt(client, id, reply)
+
+
+async def append(
+    client: Client,
+    key: str | None,
+    stream: str,
+    events: object,
+    expect: Expect | None,
+    id: str | None,
+) -> Receipt:
+    id = write_id(id)
+    encoded = encode(client.codec, stream, events, tracing.current())
+    if not encoded:
+        raise Invalid("the list of events is empty: append at least one")
+    if expect not in (None, "empty", "exists") and (type(expect) is not int or expect < 0):
+        raise Invalid(f"expect must be a version, 'empty' or 'exists', not {expect!r}")
+    checks = () if expect is None else (b"CHECK", b"STREAM", stream, expect)
+    try:
+        return await write(client, key, id, checks, encoded)
+    except DuplicateId as duplicate:
+        # A repeated call usually has another trace context, which the server takes for content.
+        try:
+            reply = await _find(client, key or stream, id)
+            if reply and await _has_events(client, key, reply, encoded):
+                return _receipt(client, id, reply)
+        except Denied:
+            duplicate.add_note(
+                "To ignore trace contexts, the user must be able to read the stream."
+            )
+        raise
+
+
+async def written(client: Client, key: str | None, id: str) -> Receipt | None:
+    reply = await _find(client, key, write_id(id))
+    return _receipt(client, id, reply) if reply else None
+
+
+async def _find(client: Client, key: str | None, id: str) -> Any:
+    try:
+        return await client.request(("EWRITTEN", id, *key_words(key), "WITHPOSITION"), key)
+    except Invalid as error:
+        if key is None:
+            error.add_note("Unless the key rule is single, pass `stream` or use store.keyed(name).")
+        raise
+
+
+async def _has_events(
+    client: Client, key: str | None, reply: dict[bytes, Any], events: Sequence[Encoded]
+) -> bool:
+    stream, stored = events[0].stream, reply[b"events"]
+    if [entry[b"stream_id"].decode() for entry in stored] != [stream] * len(events):
+        return False
+    first, last = stored[0][b"stream_version"], stored[-1][b"stream_version"]
+    rows: list[Row] = []
+    while len(rows) < len(events):
+        words = ("ESCAN", stream, first + len(rows), last, *key_words(key), *FIELDS)
+        page = await client.request(words, key or stream)
+        if b"trimmed" in page or not (page[b"events"] or page[b"has_more"]):
+            return False
+        rows += map(Row._make, page[b"events"])
+    return all(_is_same(client.codec, *pair) for pair in zip(rows, events, strict=True))
+
+
+def _is_same(codec: Codec, stored: Row, event: Encoded) -> bool:
+    if stored.event_name.decode() != event.type:
+        return False
+    if stored.payload is None:
+        return True  # the server does not compare erased content either
+    if set(map(bytes.decode, stored.tags)) != set(event.tags):
+        return False
+    no_trace = dict.fromkeys(tracing.KEYS)
+    if decode_metadata(stored.metadata) | no_trace != decode_metadata(event.metadata) | no_trace:
+        return False
+    if stored.payload == event.payload:
+        return True
+    # Equal data can have other bytes. For example, the order of a set differs between processes.
+    try:
+        data = codec.decode(event.type, stored.payload)
+    except Exception:
+        return False
+    return data is not None and bool(data == codec.decode(event.type, event.payload))
+
+
+def _receipt(client: Client, id: str, reply: dict[bytes, Any]) -> Receipt:
+    versions, sequences = {}, {}
+    for sequence, event in enumerate(reply[b"events"], reply[b"first_partition_sequence"]):
+        stream = event[b"stream_id"].decode()
+        versions[stream] = event[b"stream_version"]
+        sequences[stream] = sequence
+    if position := reply[b"position"]:
+        position = position.decode()
+        client.observe(position)
+    return Receipt(id, versions, sequences, reply[b"partition_id"], position, reply[b"repeated"])

@@ -1,0 +1,231 @@
+"""The API for asyncio. Its values and errors are those of `sierradb`."""
+
+from collections.abc import AsyncIterator, Callable, Sequence
+from typing import Any, Self, Unpack
+
+from . import _load, _transact, _worker, _write
+from ._client import Client
+from ._errors import Invalid
+from ._filter import Filter, Match
+from ._group import GroupCommands, GroupOptions, SeekOptions, Target, UpdateOptions
+from ._limits import HANDLER_TIMEOUT_SECONDS, TIMEOUT_SECONDS
+from ._options import Options
+from ._read import AllPager, Pager, StreamPager
+from ._runtime import Tasks
+from ._values import Event, Expect, GroupInfo, Loaded, Model, ParkedStream, Receipt, S, Word
+from ._worker import Consumers
+
+__all__ = ["Group", "Reader", "Store", "Transaction", "Worker", "connect"]
+
+
+async def connect(addresses: str | Sequence[str], **options: Unpack[Options]) -> "Store":
+    """Connects to the first node that answers. An address is host:port or a redis[s]:// URL."""
+    client = Client(Tasks(), addresses, options)
+    await client.open()
+    return Store(client, set(), None)
+
+
+class Store:
+    """A database. The tasks of one event loop can share it."""
+
+    def __init__(self, client: Client, workers: set[Consumers], key: str | None) -> None:
+        self._client = client
+        self._workers = workers
+        self._key = key
+
+    @property
+    def database_id(self) -> str:
+        """Save this id with positions, and pass it to `connect` to detect a restore."""
+        return self._client.database_id
+
+    def keyed(self, key: str) -> "Store":
+        """Returns a store whose streams all have this key. It shares the connections."""
+        if not key:
+            raise Invalid("the key is empty: pass a name such as 'ledger'")
+        return Store(self._client, self._workers, key)
+
+    async def append(
+        self, stream: str, events: object, *, expect: Expect | None = None, id: str | None = None
+    ) -> Receipt:
+        """Stores an event or a list of events atomically, and at most once for each `id`."""
+        return await _write.append(self._client, self._key, stream, events, expect, id)
+
+    async def transact(
+        self, decide: Callable[["Transaction"], object], *, id: str | None = None
+    ) -> Receipt:
+        """Stores what `decide` appends, and runs it again if anything that it read has changed.
+
+        `decide` must have no side effects. If `id` is already stored, that write's receipt is
+        returned, whatever `decide` concludes now.
+        """
+        work = _transact.transact(self._client, self._key, lambda tx: decide(Transaction(tx)), id)
+        return await work
+
+    async def load(self, model: Model[S], stream: str) -> Loaded[S]:
+        """Returns the state and version of a stream."""
+        return await _load.load(self._client, self._key, model, stream)
+
+    def read(
+        self, stream: str, *, start: int | None = None, backward: bool = False, follow: bool = False
+    ) -> "Reader":
+        """Iterates over a stream from the version `start`. `follow` waits for new events."""
+        return Reader(
+            StreamPager(self._client, self._key, stream, start, backward=backward, follow=follow)
+        )
+
+    def read_all(
+        self,
+        *filters: Filter,
+        after: str | None = None,
+        backward: bool = False,
+        follow: bool = False,
+        **match: Unpack[Match],
+    ) -> "Reader":
+        """Iterates over the events of all keys in one order, after a position or "latest"."""
+        return Reader(
+            AllPager(self._client, filters, match, after, backward=backward, follow=follow)
+        )
+
+    async def written(self, id: str, *, stream: str | None = None) -> Receipt | None:
+        """Finds a write. Name one of its streams, unless the store has only one key."""
+        return await _write.written(self._client, self._key or stream, id)
+
+    async def group(self, name: str, *filters: Filter, **options: Unpack[GroupOptions]) -> "Group":
+        """Creates or opens a consumer group. Times are in seconds."""
+        commands = GroupCommands(self._client, name)
+        await commands.open(filters, options)
+        return Group(commands, self._workers)
+
+    async def call(self, *words: Word) -> Any:
+        """Sends any other command once, and returns its reply with strings as bytes."""
+        return await self._client.call(words)
+
+    async def close(self) -> None:
+        """Stops workers, ends waiting reads and closes the connections, also of keyed stores."""
+        await _worker.close(self._client, self._workers)
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.close()
+
+
+class Transaction:
+    """The argument of `decide`. Everything that it reads becomes a condition of its write."""
+
+    def __init__(self, decision: _transact.Decision) -> None:
+        self._decision = decision
+
+    async def load(self, model: Model[S], stream: str) -> S:
+        """Returns the state of a stream, including what this transaction has appended to it."""
+        return await self._decision.load(model, stream)
+
+    async def query(self, *filters: Filter, **match: Unpack[Match]) -> list[Event]:
+        """Returns the matching stored events of the store's key."""
+        return await self._decision.query(filters, match)
+
+    def require_none(self, *filters: Filter, **match: Unpack[Match]) -> None:
+        """Makes the write fail with `Conflict` if a stored event of the store's key matches."""
+        self._decision.require_none(filters, match)
+
+    def append(self, stream: str, events: object) -> None:
+        """Adds an event or a list of events to the write."""
+        self._decision.append(stream, events)
+
+
+class Reader:
+    """An iterator of events for one consumer. After an error, it continues at the same place."""
+
+    def __init__(self, pager: Pager) -> None:
+        self._pager = pager
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> Event:
+        event = await self._pager.next_event()
+        if event is None:
+            raise StopAsyncIteration
+        return event
+
+    async def pages(self) -> AsyncIterator[list[Event]]:
+        """Yields lists of events. Those of a forward `read_all` never split a transaction."""
+        while page := await self._pager.next_page():
+            yield page
+
+
+class Group:
+    """A consumer group, which delivers each event at least once to one of its workers."""
+
+    def __init__(self, commands: GroupCommands, workers: set[Consumers]) -> None:
+        self.name = commands.name
+        self._commands = commands
+        self._workers = workers
+
+    def start(
+        self,
+        handler: Callable[[Event], object],
+        *,
+        concurrency: int = 1,
+        handler_timeout: float = HANDLER_TIMEOUT_SECONDS,
+    ) -> "Worker":
+        """Calls `handler` for each event in the background, and again later if it fails."""
+        arguments = (self._commands, self._workers, handler, concurrency, handler_timeout)
+        return Worker(Consumers(*arguments, in_batches=False))
+
+    def start_batches(
+        self,
+        handler: Callable[[list[Event]], object],
+        *,
+        concurrency: int = 1,
+        handler_timeout: float = HANDLER_TIMEOUT_SECONDS,
+    ) -> "Worker":
+        """Calls `handler` with whole transactions. The group must not have tries or lanes."""
+        arguments = (self._commands, self._workers, handler, concurrency, handler_timeout)
+        return Worker(Consumers(*arguments, in_batches=True))
+
+    async def wait(self, receipt: Receipt, *, timeout: float = TIMEOUT_SECONDS) -> None:
+        """Waits until the group has handled a write, or raises `WaitTimeout` or `Parked`."""
+        await self._commands.wait(receipt, timeout)
+
+    async def info(self) -> GroupInfo:
+        """Returns the group's progress and settings."""
+        return await self._commands.info()
+
+    async def update(self, **options: Unpack[UpdateOptions]) -> None:
+        """Changes the given settings. None turns `tries` or `revisit` off."""
+        await self._commands.update(options)
+
+    async def seek(self, to: Target, *filters: Filter, **options: Unpack[SeekOptions]) -> None:
+        """Moves the group, and drops its parked streams. A filter replaces the old one."""
+        await self._commands.seek(to, filters, options)
+
+    async def parked(self) -> list[ParkedStream]:
+        """Returns up to 10,000 parked streams."""
+        return await self._commands.parked()
+
+    async def retry(self, stream: str | None = None, *, start: int | None = None) -> int:
+        """Retries all parked streams, or one from the version `start`. Returns their number."""
+        return await self._commands.retry(stream, start)
+
+
+class Worker:
+    """Handles events until `stop` or a permanent error, which `stop` and `join` raise."""
+
+    def __init__(self, consumers: Consumers) -> None:
+        self._consumers = consumers
+
+    async def stop(self) -> None:
+        """Waits for the running handlers, and gives the other events back to the group."""
+        await self._consumers.stop()
+
+    async def join(self) -> None:
+        """Waits until the worker has stopped."""
+        await self._consumers.join()
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.stop()

@@ -1,0 +1,40 @@
+"""Traces in the OpenTelemetry SDK."""
+
+from opentelemetry import trace
+from opentelemetry.sdk.trace import TracerProvider
+from opentelemetry.sdk.trace.export import SimpleSpanProcessor
+from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
+from support import Paid, StoreTestCase
+
+from sierradb import DuplicateId, NewEvent
+
+
+class TracingTest(StoreTestCase):
+    @classmethod
+    def setUpClass(cls) -> None:
+        cls.exporter = InMemorySpanExporter()
+        provider = TracerProvider()
+        provider.add_span_processor(SimpleSpanProcessor(cls.exporter))
+        trace.set_tracer_provider(provider)
+        cls.tracer = trace.get_tracer("test")
+
+    def test_the_span_of_a_handler_links_to_the_writer(self) -> None:
+        with self.tracer.start_as_current_span("request") as writer:
+            receipt = self.store.transact(lambda tx: tx.append("a", Paid(1)))
+        group = self.store.group("g")
+        with group.start(lambda _: self.tracer.start_span("work").end()):
+            group.wait(receipt)
+        spans = {span.name: span for span in self.exporter.get_finished_spans()}
+        (link,) = spans["process g"].links
+        self.assertEqual(link.context.trace_id, writer.get_span_context().trace_id)
+        self.assertEqual(link.context.span_id, writer.get_span_context().span_id)
+        self.assertEqual(spans["work"].parent, spans["process g"].context)
+
+    def test_a_repeated_append_may_differ_only_in_its_trace(self) -> None:
+        for is_repeated in (False, True):
+            with self.tracer.start_as_current_span("request"):
+                self.assertEqual(self.store.append("a", Paid(1), id="1").repeated, is_repeated)
+        tagged, noted = NewEvent(Paid(1), tags="t"), NewEvent(Paid(1), metadata={"a": 1})
+        for other in (Paid(2), [Paid(1)] * 2, tagged, noted):
+            with self.subTest(other), self.assertRaises(DuplicateId):
+                self.store.append("a", other, id="1")
