@@ -14,6 +14,7 @@ import threading
 import time
 from collections.abc import AsyncGenerator, Callable, Coroutine, Generator
 from concurrent.futures import Future
+from contextlib import suppress
 from typing import Any, Protocol, TypeVar
 
 import redis
@@ -203,7 +204,10 @@ class _AsyncLink:
             return reply.result()
 
     async def close(self) -> None:
-        await self.connection.disconnect(nowait=True)
+        # TLS keeps the socket until the server confirms, which a closed event loop would miss.
+        with suppress(TimeoutError):
+            async with asyncio.timeout(TICK_SECONDS):
+                await self.connection.disconnect(nowait=not self.address.is_tls)
 
 
 class _AsyncSlots:
