@@ -5,7 +5,7 @@ from collections.abc import AsyncIterator, Callable, Sequence
 from unittest import IsolatedAsyncioTestCase
 from uuid import UUID
 
-from eventsource import ports
+from eventsource import EventRegistry, ports
 from eventsource.domain import StreamId
 from eventsource.domain.event import DomainEvent
 from eventsource.domain.exceptions import DuplicateEventError, OptimisticLockError
@@ -18,16 +18,22 @@ from sierradb.testing import Server
 
 Envelopes = AsyncIterator[ports.EventEnvelope]
 
+registry = EventRegistry()
+registry.register(ConformanceEvent)
+
 # The library's version of a stream is the number of its events.
 length = sierradb.Model(lambda: 0, lambda count, _: count + 1)
 
 
 class PydanticCodec(sierradb.Codec):
+    def type_of(self, cls: type) -> str:
+        return registry.get(cls.__name__).__name__
+
     def encode(self, type: str, data: DomainEvent) -> bytes:
         return data.model_dump_json().encode()
 
     def decode(self, type: str, payload: bytes) -> DomainEvent:
-        return ConformanceEvent.model_validate_json(payload)
+        return registry.get(type).model_validate_json(payload)
 
 
 def name_of(stream: StreamId) -> str:
@@ -95,7 +101,10 @@ class Adapter:
     ) -> Envelopes:
         options = options or ports.FeedReadOptions()
         after = from_position and from_position.key[0]
-        reader = self.store.read_all(after=after, **tenant_filter(options.tenant_id))
+        match = tenant_filter(options.tenant_id)
+        if category := getattr(options, "aggregate_type", None):  # 0.8.1 lacks this option
+            match["prefix"] = f"{category}:"
+        reader = self.store.read_all(after=after, **match)
         return self.envelopes(reader, options.limit, lambda _: True)
 
     def read_category(
@@ -120,13 +129,17 @@ class Adapter:
 
 class EventsourceTest(IsolatedAsyncioTestCase):
     async def check(self, suite: type) -> None:
-        """Calls each test with an empty database in place of its pytest fixture."""
+        """Calls each test with an adapter in place of its pytest fixture."""
         instance = type(suite.__name__, (suite,), {"store": None})()
         tests = [test for name, test in inspect.getmembers(instance) if name.startswith("test_")]
         self.assertTrue(tests)
-        codec = PydanticCodec([ConformanceEvent])
+        codec = PydanticCodec()
+        server = None
         for test in tests:
-            with self.subTest(test.__name__), Server(key_rule="single") as server:
+            # Only the tests of the feed need an empty database.
+            if server is None or suite is suites.GlobalFeedConformance:
+                server = self.enterContext(Server(key_rule="single"))
+            with self.subTest(test.__name__):
                 async with await connect(server.address, codec=codec) as store:
                     await test(Adapter(store))
 
