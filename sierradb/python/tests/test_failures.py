@@ -112,6 +112,43 @@ class Failures(ServerTestCase):
             self.assertRaisesRegex(DataError, "restored, recovered or replaced", request)
         self.assertEqual(other.append([EVENT]), 4)
 
+    def test_an_address_of_another_database_is_refused(self) -> None:
+        address = f"127.0.0.1:{self.wait_for_port('other', self.launch_server('other'))}"
+        recorder = SierraDBDCBRecorder(self.connect([self.url, f"redis://{address}"]), "Test")
+        # DataError would claim that this write was not stored.
+        with (
+            self.failing_write(redis.ConnectionError()),
+            self.assertRaisesRegex(OperationalError, f"{address} is wrong.*may or may not"),
+        ):
+            recorder.append([EVENT])
+        self.assertEqual(recorder.append([EVENT]), 2)
+        self.kill_server()
+        for request in [recorder.read, lambda: recorder.append([EVENT])]:
+            self.assertRaisesRegex(DataError, f"{address} is wrong", request)
+        other = SierraDBDCBRecorder(self.connect(f"redis://{address}"), "Test")
+        self.assertEqual(list(other.read()), [])
+
+    def test_requests_move_to_the_next_url_and_passwords_can_have_commas(self) -> None:
+        with redis.Redis.from_url(self.url, protocol=2) as admin:
+            admin.execute_command("ACL SETUSER app on >a,redis:b ~* +@all")
+        url = self.url.replace("//", "//app:a,redis:b@")
+        self.assertEqual(self.connect(url).database_id, self.client.database_id)
+        # Without time for retries, only the second address can complete a write.
+        recorder = SierraDBDCBRecorder(self.connect(f"{url}, {url}", retry_seconds=0), "Test")
+        codes = ["TIMEOUT", "TRYAGAIN", "CLUSTERDOWN", "MISCONF", "WRITEERR"]
+        for position, code in enumerate(codes, 1):
+            with self.failing_write(redis.ResponseError(f"{code} on one node")):
+                self.assertEqual(recorder.append([EVENT]), position)
+
+    def test_a_silent_first_address_delays_only_the_first_request(self) -> None:
+        with socket.create_server(("127.0.0.1", 0)) as listener:
+            silent = f"redis://127.0.0.1:{listener.getsockname()[1]}?socket_timeout=0.05"
+            recorder = SierraDBDCBRecorder(self.connect([silent, self.url], 0), "Test")
+            self.assertEqual([recorder.append([EVENT]) for _ in range(2)], [1, 2])
+            listener.setblocking(False)
+            listener.accept()[0].close()
+            self.assertRaises(BlockingIOError, listener.accept)
+
     def test_a_limited_user_causes_no_denials_and_can_write_without_reading(self) -> None:
         with redis.Redis.from_url(self.url, protocol=2) as admin:
             admin.execute_command("ACL SETUSER app on >secret ~* +@read +@write")

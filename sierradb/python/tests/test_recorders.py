@@ -19,6 +19,7 @@ from server import ServerTestCase
 from eventsourcing_sierradb import (
     SierraDBAggregateRecorder,
     SierraDBApplicationRecorder,
+    SierraDBClient,
     SierraDBDCBRecorder,
     SierraDBFactory,
     SierraDBProcessRecorder,
@@ -210,6 +211,18 @@ class DCB(ServerTestCase):
 
 
 class Settings(TestCase):
+    def test_an_invalid_list_of_urls_is_refused_without_quoting_a_password(self) -> None:
+        for url, message in [
+            ([], "empty"),
+            ("redis://a:1,b:2", "URL 1 of 1"),
+            ("redis://a,b", "URL 1 of 1"),
+            ("redis://a:1,http://b:2", "URL 2 of 2"),
+            (["redis://a:1", "redis://app:secret/@b:2"], "URL 2 of 2"),
+        ]:
+            with self.assertRaisesRegex(ValueError, message) as caught:
+                SierraDBClient(url)
+            self.assertNotIn("secret", f"{caught.exception} {caught.exception.__context__}")
+
     def test_an_error_names_the_invalid_variable(self) -> None:
         for variables, name in [
             ({}, "SIERRADB_URL"),

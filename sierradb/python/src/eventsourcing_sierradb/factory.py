@@ -34,7 +34,7 @@ class SierraDBFactory(
         except ValueError as error:
             raise InfrastructureFactoryError(
                 f"{self.SIERRADB_URL} is missing or invalid: "
-                "set it to a URL such as redis://127.0.0.1:9090"
+                "set it to a URL such as redis://127.0.0.1:9090, or to several separated by commas"
             ) from error
 
     def aggregate_recorder(self, purpose: str = "events") -> SierraDBAggregateRecorder:

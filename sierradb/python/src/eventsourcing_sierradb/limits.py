@@ -19,11 +19,12 @@ PAGE_EVENTS = 1_000
 BLOCK_MS = 500
 # How often a write is attempted while other writers keep changing its streams.
 WRITE_ATTEMPTS = 10
-# A waiting subscription uses a connection. At this limit, a request is retried until one is free.
+# Most connections to one address. A waiting subscription uses one. At this limit, a request is
+# retried until one is free.
 CONNECTIONS_MAX = 10_000
 # How long a request is retried by default.
 RETRY_SECONDS = 30.0
-# The first and the longest delay between retries.
+# The first and the longest delay after a request has failed at every address.
 BACKOFF_MIN_SECONDS = 0.02
 BACKOFF_MAX_SECONDS = 1.0
 # How long the client waits for a connection or a reply, unless the URL says otherwise.
