@@ -91,5 +91,6 @@ nav:
       - Consumer groups: internals/groups.md
       - Shared users: internals/users.md
       - Erasure and compaction: internals/removal.md
+      - Client packages: internals/packages.md
       - Simulation: internals/simulation.md
       - Style: internals/style.md

@@ -1,0 +1,217 @@
+"""Runs the calls of the shared scenarios. docs/internals/packages.md describes the protocol.
+
+One coroutine serves both APIs. With the blocking one, it never suspends.
+"""
+
+import asyncio
+import inspect
+import json
+import sys
+import threading
+from collections.abc import Callable, Coroutine
+from contextlib import suppress
+from dataclasses import asdict, dataclass
+from typing import Any
+
+import sierradb
+import sierradb.asyncio
+
+Json = dict[str, Any]
+
+
+@dataclass
+class Deposited:
+    amount: int
+
+
+@dataclass
+class Withdrawn:
+    amount: int
+
+
+class Rejected(Exception):
+    """The application's own error."""
+
+
+EVENTS: dict[str, type] = {"Deposited": Deposited, "Withdrawn": Withdrawn}
+
+
+class Driver:
+    def __init__(self, *, is_blocking: bool) -> None:
+        self.is_blocking = is_blocking
+        self.store: Any = None
+        self.reader: Any = None
+        self.group: Any = None
+        self.worker: Any = None
+        self.receipt: sierradb.Receipt | None = None
+        self.runs: list[list[int]] = []
+        self.handled: list[object] = []
+        self.gate: threading.Event | asyncio.Event = threading.Event()
+
+    async def serve(self) -> None:
+        read = sys.stdin.readline
+        while line := read() if self.is_blocking else await asyncio.to_thread(read):
+            arguments = json.loads(line)
+            self.runs = []
+            try:
+                reply = {"returns": await self.call(arguments.pop("call"), arguments)}
+            except (sierradb.Error, Rejected) as error:
+                reply = {"error": {"kind": type(error).__name__, "text": str(error), **vars(error)}}
+            print(json.dumps({**reply, "runs": self.runs}, default=to_json), flush=True)
+
+    async def call(self, name: str, arguments: Json) -> object:
+        store = self.store.keyed(arguments.pop("key")) if "key" in arguments else self.store
+        filters = to_filters(arguments.pop("filters", []))
+        match name:
+            case "connect":
+                self.gate.set()
+                with suppress(sierradb.Error):
+                    await result(store and store.close())
+                connect = sierradb.connect if self.is_blocking else sierradb.asyncio.connect
+                self.store = await result(connect(events=EVENTS, **arguments))
+                return self.store.database_id
+            case "close" | "written":
+                return await result(getattr(store, name)(**arguments))
+            case "call":
+                return await result(store.call(*arguments["words"]))
+            case "append":
+                events = to_events(arguments.pop("events"))
+                self.receipt = await result(store.append(events=events, **arguments))
+                return self.receipt
+            case "transact":
+                decide = self.callback(self.decide, arguments.pop("decide"))
+                self.receipt = await result(store.transact(decide, **arguments))
+                return self.receipt
+            case "load":
+                loaded = await result(store.load(account(arguments), arguments["stream"]))
+                return loaded._asdict()
+            case "read" | "read_all":
+                count, in_pages = arguments.pop("count", None), arguments.pop("pages", False)
+                reader = getattr(store, name)(*filters, **arguments)
+                self.reader = reader.pages() if in_pages else reader
+                return await self.take(count)
+            case "next":
+                return await self.take(arguments.get("count"))
+            case "group":
+                if "start" in arguments:
+                    arguments["start"] = to_start(arguments["start"])
+                self.group = await result(store.group(arguments.pop("name"), *filters, **arguments))
+            case "info" | "parked" | "update" | "retry":
+                return await result(getattr(self.group, name)(**arguments))
+            case "seek":
+                await result(self.group.seek(to_start(arguments.pop("to")), *filters, **arguments))
+            case "wait":
+                await result(self.group.wait(self.receipt, **arguments))
+            case "start" | "start_batches":
+                self.handled = []
+                self.gate = threading.Event() if self.is_blocking else asyncio.Event()
+                handler = self.callback(self.handle, iter(arguments.pop("script", [])))
+                self.worker = getattr(self.group, name)(handler, **arguments)
+            case "handled":
+                return list(self.handled)
+            case "release":
+                self.gate.set()
+            case "stop" | "join":
+                await result(getattr(self.worker, name)())
+            case _:
+                raise ValueError(f"unknown call {name}")
+        return None
+
+    def callback(self, function: Callable[[Any, Any], Any], plan: object) -> Callable[[Any], Any]:
+        if self.is_blocking:
+            return lambda argument: finish(function(plan, argument))
+        return lambda argument: function(plan, argument)
+
+    async def take(self, count: int | None) -> list[object]:
+        items: list[object] = []
+        while len(items) != count:
+            item = next(self.reader, None) if self.is_blocking else await anext(self.reader, None)
+            if item is None:
+                break
+            items.append(item)
+        return items
+
+    async def decide(self, actions: list[Json], tx: Any) -> None:
+        seen: list[int] = []
+        self.runs.append(seen)
+        for action in actions:
+            match action["do"]:
+                case "load":
+                    seen.append(await result(tx.load(account(action), action["stream"])))
+                    if "at_least" in action and seen[-1] < action["at_least"]:
+                        raise Rejected
+                case "query":
+                    seen.append(len(await result(tx.query(*to_filters(action["filters"])))))
+                case "require_none":
+                    tx.require_none(*to_filters(action["filters"]))
+                case "append":
+                    tx.append(action["stream"], to_events(action["events"]))
+                case "reject":
+                    raise Rejected
+                case _:
+                    raise ValueError(f"unknown action {action}")
+
+    async def handle(self, script: Any, argument: object) -> None:
+        self.handled.append(argument)
+        match next(script, "ok"):
+            case "fail":
+                raise Rejected("private")
+            case "park":
+                raise sierradb.Park("poison")
+            case "hold":
+                await result(self.gate.wait())
+
+
+async def result(value: Any) -> Any:
+    return await value if inspect.isawaitable(value) else value
+
+
+def finish(work: Coroutine[Any, Any, None]) -> None:
+    with suppress(StopIteration):
+        work.send(None)
+        raise AssertionError("a call of the blocking API has suspended")
+
+
+def evolve(balance: int, event: Deposited | Withdrawn) -> int:
+    return balance + (event.amount if isinstance(event, Deposited) else -event.amount)
+
+
+def account(arguments: Json) -> sierradb.Model[int]:
+    return sierradb.Model(int, evolve, snapshot=arguments.get("snapshot"))
+
+
+def to_events(events: list[Json]) -> list[sierradb.NewEvent]:
+    return [
+        sierradb.NewEvent(
+            EVENTS[event["type"]](event["amount"]),
+            tags=event.get("tags", ()),
+            metadata=event.get("metadata"),
+        )
+        for event in events
+    ]
+
+
+def to_filters(filters: list[Json]) -> list[sierradb.Filter]:
+    return [sierradb.Filter(**fields) for fields in filters]
+
+
+def to_start(start: str | dict[str, int]) -> str | dict[int, int]:
+    return start if isinstance(start, str) else {int(key): start[key] for key in start}
+
+
+def to_json(value: Any) -> object:
+    if isinstance(value, sierradb.Event):
+        fields = {name: getattr(value, name) for name in value.__slots__ if name != "data"}
+        amount = value.data and value.data.amount
+        return {**fields, "amount": amount, "time": round(value.time.timestamp() * 1000)}
+    return value.decode() if isinstance(value, bytes) else asdict(value)
+
+
+if __name__ == "__main__":
+    match sys.argv[1:]:
+        case ["blocking"]:
+            finish(Driver(is_blocking=True).serve())
+        case ["asyncio"]:
+            asyncio.run(Driver(is_blocking=False).serve())
+        case _:
+            sys.exit("usage: driver.py blocking|asyncio")
