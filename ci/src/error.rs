@@ -67,6 +67,15 @@ pub(crate) enum Failure {
     /// Some clients failed their checks, which have already been printed.
     #[error("{count} clients failed their checks (listed above)")]
     Clients { count: usize },
+    /// The options of `cargo ci clients` select nothing that can run.
+    #[error("no installed client or scenario matches; check --only and --scenario")]
+    NoClients,
+    /// A scenario of the client packages is invalid or could not be run.
+    #[error("{0}")]
+    Scenario(String),
+    /// A client package behaved differently than a scenario expects.
+    #[error("{0}")]
+    Mismatch(String),
     /// The source has errors that no generated mutant explains.
     #[error("failed to build the simulator; fix these errors first:\n{errors}")]
     Build { errors: String },

@@ -39,6 +39,7 @@ mod training;
 mod warm;
 
 pub(crate) use options::Options;
-pub(crate) use process::End;
+pub(crate) use process::{End, Process};
 pub(crate) use run::run;
+pub(crate) use streams::mix;
 pub(crate) use training::train;

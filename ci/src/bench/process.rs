@@ -23,7 +23,7 @@ const MILLIS_PER_TICK: u64 = 10;
 
 /// A running process, which is killed when this is dropped.
 pub(crate) struct Process {
-    pub(super) child: Child,
+    pub(crate) child: Child,
 }
 
 /// The way in which a server is stopped.
@@ -36,7 +36,7 @@ pub(crate) enum End {
 }
 
 impl Process {
-    pub(super) fn spawn(command: &mut Command) -> Result<Self, Failure> {
+    pub(crate) fn spawn(command: &mut Command) -> Result<Self, Failure> {
         let program = command.get_program().to_string_lossy().into_owned();
         let child =
             command.spawn().map_err(|source| Failure::Start { command: program, source })?;

@@ -46,14 +46,7 @@ impl Server {
         dir: &Path,
         variables: &[(&str, &str)],
     ) -> Result<Self, Failure> {
-        std::fs::create_dir_all(dir).map_err(Failure::file(dir))?;
         Starting::with(binary, dir, ANY_PORT, &[], variables)?.ready()
-    }
-
-    /// Starts a SierraDB server on a fixed local port.
-    pub(crate) fn start_at(binary: &Path, dir: &Path, port: u16) -> Result<Self, Failure> {
-        std::fs::create_dir_all(dir).map_err(Failure::file(dir))?;
-        Starting::with(binary, dir, port, &[], &[])?.ready()
     }
 
     /// Returns a numeric field from a section of `INFO`.
@@ -111,42 +104,49 @@ fn last_value(reader: &mut impl BufRead) -> std::io::Result<String> {
 
 /// Starts a local cluster with one folder in `dir` per node, and waits until all nodes are ready.
 pub(crate) fn start_cluster(binary: &Path, dir: &Path, count: u16) -> Result<Vec<Server>, Failure> {
-    let addresses: Result<Vec<_>, _> = (0..count).map(|_| free_address()).collect();
-    let addresses: Vec<String> =
-        addresses?.iter().map(|address| format!("/ip4/127.0.0.1/tcp/{}", address.port())).collect();
+    let ports = (0..count).map(|_| Ok(free_address()?.port()));
+    let ports = ports.collect::<Result<Vec<_>, Failure>>()?;
     let mut starting = Vec::new();
-    for (index, address) in addresses.iter().enumerate() {
-        let (index, count) = (index.to_string(), count.to_string());
-        let dir = dir.join(&index);
-        std::fs::create_dir_all(&dir).map_err(Failure::file(&dir))?;
-        let mut more = vec!["--node-index", &index, "--node-count", &count];
-        more.extend(["--cluster-address", address]);
-        more.extend(addresses.iter().flat_map(|seed| ["--seed", seed]));
+    for index in 0..ports.len() {
+        let dir = dir.join(index.to_string());
         // Spawn all nodes before waiting, because the nodes of a new cluster wait for each other.
-        starting.push(Starting::new(binary, &dir, &more)?);
+        starting.push(Starting::new(binary, &dir, &node_flags(index, &ports))?);
     }
     starting.into_iter().map(Starting::ready).collect()
 }
 
+/// Returns the flags for one node of a local cluster whose nodes have these cluster ports.
+pub(crate) fn node_flags(index: usize, ports: &[u16]) -> Vec<String> {
+    let mut flags = vec![format!("--node-index={index}"), format!("--node-count={}", ports.len())];
+    for (node, port) in ports.iter().enumerate() {
+        flags.push(format!("--seed=/ip4/127.0.0.1/tcp/{port}"));
+        if node == index {
+            flags.push(format!("--cluster-address=/ip4/127.0.0.1/tcp/{port}"));
+        }
+    }
+    flags
+}
+
 /// A server that does not take requests yet; killed when dropped.
-struct Starting {
+pub(crate) struct Starting {
     server: Server,
     since: Instant,
     line: String,
 }
 
 impl Starting {
-    fn new(binary: &Path, dir: &Path, more: &[&str]) -> Result<Self, Failure> {
+    fn new(binary: &Path, dir: &Path, more: &[String]) -> Result<Self, Failure> {
         Self::with(binary, dir, ANY_PORT, more, &[])
     }
 
-    fn with(
+    pub(crate) fn with(
         binary: &Path,
         dir: &Path,
         port: u16,
-        more: &[&str],
+        more: &[String],
         variables: &[(&str, &str)],
     ) -> Result<Self, Failure> {
+        std::fs::create_dir_all(dir).map_err(Failure::file(dir))?;
         let mut command = Command::new(binary);
         let address = format!("127.0.0.1:{port}");
         command.arg("--dir").arg(dir).args(["--client-address", &address, "--log", "info"]);
@@ -167,7 +167,7 @@ impl Starting {
     }
 
     /// Waits until the server logs that it is ready, and takes its address from that line.
-    fn ready(self) -> Result<Server, Failure> {
+    pub(crate) fn ready(self) -> Result<Server, Failure> {
         let Self { mut server, since, line } = self;
         let Some(stdout) = server.process.child.stdout.take() else { return Err(no_output(&line)) };
         let mut lines = BufReader::new(stdout);

@@ -78,7 +78,7 @@ pub(super) fn name(mut number: u64) -> [u8; NAME_LEN] {
 }
 
 /// Hashes `draw` to a pseudorandom number with SplitMix64. It is stateless, so every server gets the same sequence.
-pub(super) fn mix(draw: u64) -> u64 {
+pub(crate) fn mix(draw: u64) -> u64 {
     let bits = draw.wrapping_add(1).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     let bits = (bits ^ (bits >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     let bits = (bits ^ (bits >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);

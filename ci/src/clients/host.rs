@@ -1,11 +1,12 @@
 //! A test server that can be stopped, killed and restarted on the same port.
 
 use crate::bench::End;
-use crate::bench::server::Server;
+use crate::bench::server::{Server, Starting, node_flags};
 use crate::error::Failure;
 use crate::shell;
 use std::net::{Ipv4Addr, TcpListener};
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 /// How long `Fault::Pause` suspends the server. This exceeds the default timeout of every client that has a timeout.
@@ -27,20 +28,69 @@ pub(super) enum Fault {
     Pause,
 }
 
+/// Settings of a server, as environment variables.
+pub(super) type Settings = Vec<(&'static str, &'static str)>;
+
 /// A test server that keeps its port and data across restarts.
 pub(super) struct Host {
     binary: PathBuf,
     dir: PathBuf,
     pub(super) port: u16,
-    /// The running server, or `None` if a restart failed.
+    flags: Vec<String>,
+    settings: Settings,
+    /// The running server, or `None` while it is down.
     server: Option<Server>,
 }
 
 impl Host {
     pub(super) fn start(binary: &Path, dir: &Path) -> Result<Self, Failure> {
-        let port = free_port()?;
-        let server = Some(Server::start_at(binary, dir, port)?);
-        Ok(Self { binary: binary.to_owned(), dir: dir.to_owned(), port, server })
+        let mut host = Self::new(binary, dir.to_owned(), Vec::new(), Vec::new())?;
+        host.revive()?;
+        Ok(host)
+    }
+
+    /// Starts one server or a cluster, with a folder in `dir` for each node.
+    pub(super) fn start_nodes(
+        binary: &Path,
+        dir: &Path,
+        count: usize,
+        settings: &Settings,
+    ) -> Result<Vec<Self>, Failure> {
+        let ports = (0..count).map(|_| free_port()).collect::<Result<Vec<_>, _>>()?;
+        let mut starting = Vec::new();
+        for index in 0..count {
+            let flags = if count > 1 { node_flags(index, &ports) } else { Vec::new() };
+            let host = Self::new(binary, dir.join(index.to_string()), flags, settings.clone())?;
+            starting.push((host.spawn()?, host));
+        }
+        starting
+            .into_iter()
+            .map(|(it, host)| Ok(Self { server: Some(it.ready()?), ..host }))
+            .collect()
+    }
+
+    fn new(
+        binary: &Path,
+        dir: PathBuf,
+        flags: Vec<String>,
+        settings: Settings,
+    ) -> Result<Self, Failure> {
+        Ok(Self {
+            binary: binary.to_owned(),
+            dir,
+            port: free_port()?,
+            flags,
+            settings,
+            server: None,
+        })
+    }
+
+    fn spawn(&self) -> Result<Starting, Failure> {
+        Starting::with(&self.binary, &self.dir, self.port, &self.flags, &self.settings)
+    }
+
+    pub(super) fn server(&self) -> Option<&Server> {
+        self.server.as_ref()
     }
 
     /// Injects `fault`, and returns once the server is serving again.
@@ -57,11 +107,36 @@ impl Host {
     }
 
     fn restart(&mut self, end: End) -> Result<(), Failure> {
-        if let Some(server) = self.server.take() {
-            server.stop(end)?;
+        self.stop(end)?;
+        self.revive()
+    }
+
+    pub(super) fn stop(&mut self, end: End) -> Result<(), Failure> {
+        self.server.take().map_or(Ok(()), |server| server.stop(end))
+    }
+
+    /// Starts the server if it is down.
+    pub(super) fn revive(&mut self) -> Result<(), Failure> {
+        if self.server.is_none() {
+            self.server = Some(self.spawn()?.ready()?);
         }
-        self.server = Some(Server::start_at(&self.binary, &self.dir, self.port)?);
         Ok(())
+    }
+
+    /// Backs the database up, and replaces this node with a single server that is restored from the backup.
+    pub(super) fn restore(&mut self) -> Result<(), Failure> {
+        let [binary, backup, restored] = [
+            &self.binary,
+            &self.dir.with_extension("backup"),
+            &self.dir.with_extension("restored"),
+        ]
+        .map(|it| it.display().to_string());
+        let address = format!("127.0.0.1:{}", self.port);
+        shell::output(&self.dir, &binary, &["backup", &backup, "--server", &address])?;
+        shell::output(&self.dir, &binary, &["restore", &backup, &restored])?;
+        self.dir = restored.into();
+        self.flags.clear();
+        self.restart(End::Kill)
     }
 
     /// Sends a command to the server and returns the reply as JSON.
@@ -80,9 +155,12 @@ pub(super) fn ask(dir: &Path, port: u16, words: &[&str]) -> Result<serde_json::V
 }
 
 fn free_port() -> Result<u16, Failure> {
-    let first = u16::try_from(std::process::id() % 10_000).unwrap_or_default();
+    // No port is tried twice, because it may belong to a server that is down or has yet to start.
+    static TRIED: AtomicUsize = AtomicUsize::new(0);
+    let first = std::process::id() as usize % 120 * 100;
+    let next = |_| PORTS.clone().nth((first + TRIED.fetch_add(1, Ordering::Relaxed)) % PORTS.len());
     let is_free = |port: &u16| TcpListener::bind((Ipv4Addr::LOCALHOST, *port)).is_ok();
-    let found = PORTS.skip(usize::from(first)).chain(PORTS).find(is_free);
+    let found = PORTS.filter_map(next).find(is_free);
     found.ok_or_else(|| Failure::Start {
         command: "bind".to_owned(),
         source: std::io::ErrorKind::AddrInUse.into(),

@@ -5,6 +5,8 @@
 //!
 //! The documented example programs run unmodified while their connections, the server and the programs themselves are
 //! killed. Every event must be stored and counted once, in order.
+//!
+//! `scenarios` tests our own client packages.
 
 mod books;
 mod damage;
@@ -18,6 +20,7 @@ mod programs;
 mod report;
 mod run;
 mod running;
+mod scenarios;
 mod trial;
 mod version;
 

@@ -3,8 +3,9 @@
 use super::host::{Fault, Host};
 use super::install::install;
 use super::list::{CLIENTS, Client, FIRST, Kit};
+use super::programs::PROGRAMS;
 use super::report::{self, Row};
-use super::{damage, guarded, load, page, version};
+use super::{damage, guarded, load, page, scenarios, version};
 use crate::bench::server::Server;
 use crate::error::Failure;
 use crate::shell;
@@ -24,16 +25,28 @@ const BOARD_PASSWORD: &str = "hush";
 pub(crate) struct Options {
     /// Test only the clients that need no tools beyond those of the test suite
     #[arg(long)]
-    quick: bool,
-    /// Test only the clients whose name contains this text
+    pub(super) quick: bool,
+    /// Test only the clients whose name contains this text; `scenarios` selects the drivers of all packages
     #[arg(long, value_name = "TEXT")]
     only: Option<String>,
+    /// Run only the packages' scenarios whose name contains this text
+    #[arg(long, value_name = "TEXT")]
+    pub(super) scenario: Option<String>,
+    /// Seed of the random transfers and their faults [default: a new one]
+    #[arg(long)]
+    pub(super) seed: Option<u64>,
     /// Update the table of clients in the docs
-    #[arg(long, conflicts_with_all = ["quick", "only"])]
+    #[arg(long, conflicts_with_all = ["quick", "only", "scenario"])]
     record: bool,
     /// Server binary to test [default: build one]
     #[arg(long, value_name = "PATH")]
-    binary: Option<PathBuf>,
+    pub(super) binary: Option<PathBuf>,
+}
+
+impl Options {
+    pub(super) fn selects(&self, client: &str) -> bool {
+        self.only.as_ref().is_none_or(|only| client.contains(only))
+    }
 }
 
 /// Maps each set of client dependencies to its install directory, or to the reason why the installation failed.
@@ -64,21 +77,36 @@ pub(crate) fn try_all(root: &Path, options: &Options) -> Result<(), Failure> {
     if data.exists() {
         std::fs::remove_dir_all(&data).map_err(Failure::file(&data))?;
     }
+    let files = PROGRAMS.iter().map(|it| it.file).chain(load::LOADERS.map(|it| it.file));
+    let mut others = CLIENTS.iter().map(|it| it.name).chain(files);
+    let has_others = options.scenario.is_none() && others.any(|name| options.selects(name));
+    if has_others {
+        try_others(root, &work, &binary, options)?;
+    }
+    match scenarios::run(root, &work, &binary, options)? {
+        0 if !has_others => Err(Failure::NoClients),
+        _ => Ok(()),
+    }
+}
+
+/// Tests the Redis libraries and the example programs.
+fn try_others(root: &Path, work: &Path, binary: &Path, options: &Options) -> Result<(), Failure> {
+    let data = work.join("data");
     let login = [("SIERRA_AUTH_PASSWORD", PASSWORD)];
     let mut servers = Servers {
-        open: Host::start(&binary, &data.join("open"))?,
-        locked: Server::start_with(&binary, &data.join("locked"), &login)?,
-        damaged: damage::start(&binary, &data.join("damaged"))?,
-        guarded: guarded::start(&binary, &data.join("guarded"), BOARD_PASSWORD)?,
+        open: Host::start(binary, &data.join("open"))?,
+        locked: Server::start_with(binary, &data.join("locked"), &login)?,
+        damaged: damage::start(binary, &data.join("damaged"))?,
+        guarded: guarded::start(binary, &data.join("guarded"), BOARD_PASSWORD)?,
     };
     let mut kits = Kits::new();
     let mut rows = Vec::new();
-    let is_wanted = |name: &str| options.only.as_ref().is_none_or(|only| name.contains(only));
+    let is_wanted = |name: &str| options.selects(name);
     let wanted = CLIENTS
         .iter()
         .filter(|client| is_wanted(client.name) && (client.is_quick || !options.quick));
     for (number, client) in wanted.enumerate() {
-        let kit = kits.entry(client.kit).or_insert_with(|| install(root, &work, client.kit));
+        let kit = kits.entry(client.kit).or_insert_with(|| install(root, work, client.kit));
         let row = match kit {
             Ok(kit) => attempt(root, client, kit, &mut servers, number),
             Err(missing) => Row::missing(client.name, missing),
@@ -86,8 +114,8 @@ pub(crate) fn try_all(root: &Path, options: &Options) -> Result<(), Failure> {
         println!("{}", row.line());
         rows.push(row);
     }
-    load::check(root, &work, &mut kits, &servers.open, is_wanted)?;
-    let programs = page::try_programs(root, &work, &mut kits, &binary, is_wanted)?;
+    load::check(root, work, &mut kits, &servers.open, is_wanted)?;
+    let programs = page::try_programs(root, work, &mut kits, binary, is_wanted)?;
     let tables = [report::clients(&rows), report::programs(&programs)];
     if options.record {
         report::record(root, &tables)?;

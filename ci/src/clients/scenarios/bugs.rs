@@ -1,0 +1,150 @@
+//! Checks that the scenarios catch deliberate bugs, which are edits of a temporary copy of a package.
+
+use super::database::Database;
+use super::packages::{Package, Program};
+use super::scenario::Scenario;
+use super::session::{Session, play};
+use crate::error::Failure;
+use crate::shell;
+use std::path::Path;
+
+pub(super) const NAME: &str = "deliberate bugs";
+
+const NEW_ID: Bug = Bug {
+    name: "a new id for a retry",
+    scenario: "a write whose request or reply is lost is stored once",
+};
+const NO_CHECK: Bug =
+    Bug { name: "a missing CHECK", scenario: "a change of a loaded stream repeats the decision" };
+const EARLY_ACK: Bug = Bug {
+    name: "an early acknowledgement",
+    scenario: "an event is acknowledged only after its handler returns",
+};
+const NO_DATABASE_ID: Bug =
+    Bug { name: "a skipped check of the database id", scenario: "a restored database is refused" };
+
+const EDITS: &[Edit] = &[
+    Edit {
+        bug: NEW_ID,
+        package: Package::Python,
+        file: "src/sierradb/_client.py",
+        old: "failures += 1",
+        new: "failures += 1; words = [os.urandom(8).hex() if w is write_id else w for w in words]",
+    },
+    Edit {
+        bug: NO_CHECK,
+        package: Package::Python,
+        file: "src/sierradb/_transact.py",
+        old: r#"checks += (b"CHECK", b"STREAM", stream, version)"#,
+        new: "pass",
+    },
+    Edit {
+        bug: EARLY_ACK,
+        package: Package::Python,
+        file: "src/sierradb/_worker.py",
+        old: "delivery.next = step[0].partition_sequence",
+        new: "delivery.next = step[0].partition_sequence + 1",
+    },
+    Edit {
+        bug: NO_DATABASE_ID,
+        package: Package::Python,
+        file: "src/sierradb/_client.py",
+        old: "if found != self.database_id:",
+        new: "if False:",
+    },
+];
+
+/// A mistake that any package could make, and the scenario that must catch it.
+struct Bug {
+    name: &'static str,
+    scenario: &'static str,
+}
+
+/// Adds a bug to a package. `old` must occur exactly once in `file`, which is relative to `Package::folder`.
+struct Edit {
+    bug: Bug,
+    package: Package,
+    file: &'static str,
+    old: &'static str,
+    new: &'static str,
+}
+
+impl Edit {
+    fn edited_text(&self, root: &Path) -> Result<String, Failure> {
+        let path = root.join(self.package.folder()).join(self.file);
+        let text = std::fs::read_to_string(&path).map_err(Failure::file(&path))?;
+        match text.matches(self.old).count() {
+            1 => Ok(text.replace(self.old, self.new)),
+            count => {
+                Err(self.failure(&format!("its text occurs {count} times; update {}", file!())))
+            }
+        }
+    }
+
+    fn copy_package(&self, root: &Path, copy: &Path) -> Result<(), Failure> {
+        let folder = self.package.folder();
+        let list = ["ls-files", "-z", "--cached", "--others", "--exclude-standard", folder];
+        let (files, target) = (shell::output(root, "git", &list)?, copy.display().to_string());
+        let mut arguments = vec!["--parents", "--no-dereference", "--target-directory", &target];
+        arguments.extend(files.split('\0').filter(|it| root.join(it).is_file()));
+        std::fs::create_dir_all(copy).map_err(Failure::file(copy))?;
+        shell::output(root, "cp", &arguments)?;
+        let path = copy.join(folder).join(self.file);
+        std::fs::write(&path, self.edited_text(root)?).map_err(Failure::file(&path))
+    }
+
+    fn failure(&self, why: &str) -> Failure {
+        Failure::Scenario(format!("the bug \"{}\" in {}: {why}", self.bug.name, self.file))
+    }
+}
+
+/// Tries the bugs of each package with the first of its `programs`, and returns their number.
+pub(super) fn run(
+    root: &Path,
+    work: &Path,
+    binary: &Path,
+    programs: &[Program],
+    scenarios: &[Scenario],
+) -> Result<usize, Failure> {
+    let mut caught = 0;
+    for edit in EDITS {
+        let Some(program) = programs.iter().find(|it| it.package == edit.package) else { continue };
+        let scenario = scenarios.iter().find(|it| it.name == edit.bug.scenario);
+        let scenario = scenario.ok_or_else(|| edit.failure("its scenario does not exist"))?;
+        let dir = work.join(format!("data/scenarios/bug-{caught}"));
+        let copy = dir.join("copy");
+        edit.copy_package(root, &copy)?;
+        let command = edit.package.build(&copy, work, None)?;
+        let command = command.ok_or_else(|| edit.failure("the copy has no driver"))?;
+        let mut database = Database::start(binary, dir, 1, scenario.key_rule)?;
+        let mut session = Session::start(&Program { command, ..*program }, &database)?;
+        play(scenario, 0, std::slice::from_mut(&mut session), &mut database)?;
+        match session.failure {
+            Some((step @ 1.., Failure::Mismatch(why))) => {
+                println!("{}: caught {} at step {step}: {why}", program.name, edit.bug.name)
+            }
+            // A copy that crashes or cannot connect proves nothing about the scenario.
+            Some((_, failure)) => {
+                return Err(edit.failure(&format!("the copy is broken: {failure}")));
+            }
+            None => return Err(edit.failure("its scenario did not catch it")),
+        }
+        caught += 1;
+    }
+    Ok(caught)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_edit_applies_and_names_a_scenario() {
+        let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
+        let scenarios = Scenario::read_all(&root).unwrap();
+        for edit in EDITS {
+            edit.edited_text(&root).unwrap();
+            assert!(scenarios.iter().any(|it| it.name == edit.bug.scenario), "{}", edit.bug.name);
+        }
+    }
+}

@@ -1,0 +1,93 @@
+//! One server or a cluster, and the faults of its nodes.
+
+use super::driver::PATIENCE;
+use crate::bench::End;
+use crate::clients::host::{Fault, Host};
+use crate::error::Failure;
+use serde_json::Value;
+use std::path::{Path, PathBuf};
+use std::thread;
+use std::time::{Duration, Instant};
+
+/// This is long enough for an election, and for an attempt of a random transfer to time out.
+const PAUSE: Duration = Duration::from_secs(2);
+const POLL: Duration = Duration::from_millis(50);
+
+pub(super) struct Database {
+    pub(super) dir: PathBuf,
+    pub(super) nodes: Vec<Host>,
+}
+
+impl Database {
+    pub(super) fn start(
+        binary: &Path,
+        dir: PathBuf,
+        node_count: usize,
+        key_rule: &'static str,
+    ) -> Result<Self, Failure> {
+        let settings = vec![
+            ("SIERRA_PARTITION__KEY_RULE", key_rule),
+            ("SIERRA_MEMORY__LIMIT_BYTES", "268435456"),
+            ("SIERRA_SEGMENT__SIZE_BYTES", "4194304"),
+            ("SIERRA_SEGMENT__PREALLOCATE", "reserve"),
+        ];
+        let database = Self { nodes: Host::start_nodes(binary, &dir, node_count, &settings)?, dir };
+        // This read succeeds once every bucket has a leader.
+        eventually(|| database.ask(&["EALL", "0"]))?;
+        Ok(database)
+    }
+
+    /// Sends a command to a node that is up.
+    pub(super) fn ask(&self, words: &[&str]) -> Result<Value, Failure> {
+        let node = self.nodes.iter().find(|it| it.server().is_some());
+        node.ok_or_else(|| Failure::Scenario("all nodes are down".to_owned()))?.ask(words)
+    }
+
+    /// Starts the nodes that are down.
+    pub(super) fn revive(&mut self) -> Result<(), Failure> {
+        self.nodes.iter_mut().try_for_each(Host::revive)
+    }
+
+    /// Injects a fault. A single server is restarted at once, but a cluster has to do without its node.
+    pub(super) fn strike(&mut self, fault: &str, node: usize) -> Result<(), Failure> {
+        self.revive()?;
+        let (index, is_alone) = (node % self.nodes.len(), self.nodes.len() == 1);
+        let host = self.nodes.get_mut(index).expect("the index is below the length");
+        match fault {
+            "cut" => host.strike(Fault::Cut),
+            "pause" => host.server().expect("the node was revived").pause(PAUSE),
+            "stop" if is_alone => host.strike(Fault::Stop),
+            "kill" if is_alone => host.strike(Fault::Kill),
+            "stop" => host.stop(End::Polite),
+            "kill" => host.stop(End::Kill),
+            "transfer" if is_alone => Ok(()),
+            "transfer" => {
+                let leaders = host.ask(&["ECLUSTER", "LEADERS"])?;
+                for leader in leaders.as_array().into_iter().flatten() {
+                    let (bucket, node) = (leader["bucket"].to_string(), index.to_string());
+                    eventually(|| host.ask(&["ECLUSTER", "TRANSFER", &bucket, &node]))?;
+                }
+                Ok(())
+            }
+            "restore" => {
+                host.restore()?;
+                self.nodes = vec![self.nodes.swap_remove(index)];
+                Ok(())
+            }
+            _ => Err(Failure::Scenario(format!("unknown fault of a server: {fault}"))),
+        }
+    }
+}
+
+/// Repeats `attempt` while it gets an unexpected reply, for at most `PATIENCE`.
+pub(super) fn eventually<T>(mut attempt: impl FnMut() -> Result<T, Failure>) -> Result<T, Failure> {
+    let started = Instant::now();
+    loop {
+        match attempt() {
+            Err(Failure::Mismatch(_) | Failure::Output { .. }) if started.elapsed() < PATIENCE => {
+                thread::sleep(POLL)
+            }
+            outcome => return outcome,
+        }
+    }
+}

@@ -1,0 +1,68 @@
+//! Compares a reply with the pattern that a step expects.
+
+use crate::error::Failure;
+use serde_json::Value;
+
+/// Fails at the first difference. `path` names `found` in the message.
+pub(super) fn check(path: &str, pattern: &Value, found: &Value) -> Result<(), Failure> {
+    let matches = match (pattern, found) {
+        (Value::String(any), _) if any == "$any" => !found.is_null(),
+        (Value::Number(_), Value::Number(_)) => pattern.as_f64() == found.as_f64(),
+        (Value::Object(_), Value::Number(_)) => {
+            pattern["at_least"].as_f64().is_some_and(|min| found.as_f64() >= Some(min))
+        }
+        (Value::Object(fields), Value::Object(_) | Value::Array(_)) if !fields.is_empty() => {
+            return fields.iter().try_for_each(|(name, it)| {
+                check(&format!("{path}/{name}"), it, &field(found, name))
+            });
+        }
+        (Value::Array(patterns), Value::Array(items)) if patterns.len() == items.len() => {
+            let mut pairs = patterns.iter().zip(items).enumerate();
+            return pairs
+                .try_for_each(|(index, (it, item))| check(&format!("{path}/{index}"), it, item));
+        }
+        _ => pattern == found,
+    };
+    if matches {
+        return Ok(());
+    }
+    Err(Failure::Mismatch(format!(
+        "{path} is {:.500}, not {:.500}",
+        found.to_string(),
+        pattern.to_string()
+    )))
+}
+
+/// Returns a field of an object, or the length, an item or a column of a list. A missing one is null.
+pub(super) fn field(value: &Value, name: &str) -> Value {
+    match (value, name.parse::<usize>()) {
+        (Value::Array(items), _) if name == "length" => items.len().into(),
+        (Value::Array(items), Ok(index)) => items.get(index).cloned().unwrap_or_default(),
+        (Value::Array(items), Err(_)) => items.iter().map(|it| field(it, name)).collect(),
+        _ => value.get(name).cloned().unwrap_or_default(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn each_kind_of_pattern_accepts_and_refuses() {
+        for [pattern, good, bad] in [
+            [json!("$any"), json!(0), json!(null)],
+            [json!(1), json!(1.0), json!("1")],
+            [json!({"at_least": 2}), json!(2), json!(1)],
+            [json!({}), json!({}), json!({"a": 1})],
+            [json!({"a": null}), json!({"b": 1}), json!(null)],
+            [json!([1]), json!([1]), json!([1, 1])],
+            [json!({"length": 1}), json!([7]), json!([])],
+            [json!({"1": 7}), json!([0, 7]), json!([7])],
+            [json!({"a": [1]}), json!([{"a": 1}]), json!([{"a": 2}])],
+        ] {
+            check("", &pattern, &good).unwrap();
+            check("", &pattern, &bad).unwrap_err();
+        }
+    }
+}

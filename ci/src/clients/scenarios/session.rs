@@ -1,0 +1,122 @@
+//! Runs the steps of scenarios with drivers.
+
+use super::database::{Database, eventually};
+use super::driver::Driver;
+use super::packages::Program;
+use super::pattern::{check, field};
+use super::proxy::Proxy;
+use super::scenario::{Scenario, Variables, is_server_fault, plain};
+use crate::error::Failure;
+use serde_json::{Map, Value, json};
+use std::thread;
+
+/// The fields of a step that are not passed to the driver.
+const RUNNER_FIELDS: [&str; 5] = ["returns", "error", "runs", "save", "eventually"];
+
+/// A driver with its proxy.
+pub(super) struct Session {
+    pub(super) program: Program,
+    pub(super) driver: Driver,
+    pub(super) proxy: Proxy,
+    variables: Variables,
+    /// The step at which the last scenario failed. Step 0 is the implicit `connect`.
+    pub(super) failure: Option<(usize, Failure)>,
+}
+
+impl Session {
+    pub(super) fn start(program: &Program, database: &Database) -> Result<Self, Failure> {
+        let ports: Vec<_> = database.nodes.iter().map(|it| it.port).collect();
+        let proxy = Proxy::start(&ports)
+            .map_err(|source| Failure::Start { command: "bind".to_owned(), source })?;
+        let driver = Driver::start(program, &database.dir)?;
+        Ok(Self {
+            program: program.clone(),
+            driver,
+            proxy,
+            variables: Variables::default(),
+            failure: None,
+        })
+    }
+
+    fn addresses(&self, count: usize) -> Value {
+        self.proxy.addresses.iter().take(count).map(ToString::to_string).collect()
+    }
+
+    pub(super) fn step(&mut self, database: &Database, step: &Value) -> Result<(), Failure> {
+        let step = &self.variables.expand(step)?;
+        let mut attempt = || {
+            let reply = &self.send(database, step)?;
+            check("error", &step["error"], &reply["error"])?;
+            for name in ["returns", "runs"] {
+                step.get(name).map_or(Ok(()), |it| check(name, it, &reply[name]))?;
+            }
+            Ok(field(reply, if step["error"].is_null() { "returns" } else { "error" }))
+        };
+        let result = if step["eventually"] == true { eventually(attempt) } else { attempt() }?;
+        if let Some(name) = step.get("save") {
+            self.variables.saved.insert(plain(name), result);
+        }
+        Ok(())
+    }
+
+    fn send(&mut self, database: &Database, step: &Value) -> Result<Value, Failure> {
+        if let Some(name) = step.get("call") {
+            let mut call = step.as_object().cloned().unwrap_or_default();
+            call.retain(|name, _| !RUNNER_FIELDS.contains(&name.as_str()));
+            if name == "connect" {
+                call.entry("addresses").or_insert(self.addresses(database.nodes.len()));
+            }
+            let reply = self.driver.call(&call.into());
+            if name == "connect" {
+                // The worker of the previous store could send requests until now.
+                self.proxy.forget_requests();
+            }
+            return reply;
+        }
+        let returns = match (&step["raw"], &step["sent"]) {
+            (Value::String(text), _) => database.ask(&Vec::from_iter(text.split(' ')))?,
+            (Value::Array(words), _) => {
+                let words = Vec::from_iter(words.iter().map(plain));
+                database.ask(&Vec::from_iter(words.iter().map(String::as_str)))?
+            }
+            (_, Value::String(words)) => self.proxy.count(words).into(),
+            _ => self.proxy.inject(step)?.into(),
+        };
+        Ok(json!({"returns": returns}))
+    }
+}
+
+/// Runs a scenario in all sessions at once, and sets the `failure` of each. `number` makes its names unique.
+pub(super) fn play(
+    scenario: &Scenario,
+    number: usize,
+    sessions: &mut [Session],
+    database: &mut Database,
+) -> Result<(), Failure> {
+    database.revive()?;
+    for (index, session) in sessions.iter_mut().enumerate() {
+        let saved = Map::from_iter([
+            ("proxies".to_owned(), session.addresses(usize::MAX)),
+            ("one".to_owned(), r#"{"amount":1}"#.into()),
+        ]);
+        session.variables = Variables { prefix: format!("s{number}d{index}-"), saved };
+    }
+    let steps = Vec::from_iter(scenario.steps.iter().enumerate());
+    for part in steps.split_inclusive(|(_, step)| is_server_fault(step)) {
+        thread::scope(|scope| {
+            for session in sessions.iter_mut().filter(|it| it.failure.is_none()) {
+                scope.spawn(|| {
+                    let mut own = part.iter().filter(|(_, step)| !is_server_fault(step));
+                    session.failure = own.find_map(|(index, step)| {
+                        Some((*index, session.step(database, step).err()?))
+                    });
+                });
+            }
+        });
+        if let Some((_, step)) = part.last().filter(|(_, step)| is_server_fault(step)) {
+            let node = step["node"].as_u64().and_then(|it| it.try_into().ok());
+            database.strike(&plain(&step["server"]), node.unwrap_or(0))?;
+        }
+    }
+    Ok(())
+}
