@@ -149,8 +149,7 @@ class Reader:
 
     def pages(self) -> Iterator[list[Event]]:
         """Yields lists of events. Those of a forward `read_all` never split a transaction."""
-        while page := run(self._pager.next_page()):
-            yield page
+        return iter(lambda: run(self._pager.next_page()), [])
 
 
 class Group:

@@ -149,10 +149,19 @@ class Reader:
             raise StopAsyncIteration
         return event
 
-    async def pages(self) -> AsyncIterator[list[Event]]:
+    def pages(self) -> AsyncIterator[list[Event]]:
         """Yields lists of events. Those of a forward `read_all` never split a transaction."""
-        while page := await self._pager.next_page():
-            yield page
+        return _Pages(self._pager)
+
+
+class _Pages(AsyncIterator[list[Event]]):
+    def __init__(self, pager: Pager) -> None:
+        self._pager = pager
+
+    async def __anext__(self) -> list[Event]:
+        if page := await self._pager.next_page():
+            return page
+        raise StopAsyncIteration
 
 
 class Group:
