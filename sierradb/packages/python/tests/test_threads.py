@@ -5,11 +5,12 @@ import signal
 import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
-from unittest.mock import patch
+from typing import Any
+from unittest.mock import Mock, patch
 
 from support import PATIENCE_SECONDS, Paid, StoreTestCase, account, wait_until
 
-from sierradb import Closed, Event, Invalid, NotFound, Transaction
+from sierradb import Closed, Event, Invalid, NotFound, Transaction, Unavailable
 
 
 class ThreadsTest(StoreTestCase):
@@ -36,6 +37,42 @@ class ThreadsTest(StoreTestCase):
         os.waitpid(pid, 0)
         self.assertNotEqual(next(self.store.read("a")).data.amount, parent)
         self.assertEqual(self.store.call("CLIENT", "ID"), parent)
+
+    def test_idle_connections_are_dropped_once_one_of_them_gets_no_reply(self) -> None:
+        with ThreadPoolExecutor(4) as pool:
+            read = ("EREAD", "STREAMS", "a", "FROM", 0, "BLOCK", 0)
+            for _ in range(4):
+                pool.submit(self.store.call, *read)
+            wait_until(lambda: b"blocked_clients:4" in self.store.call("INFO", "clients"))
+            self.store.append("a", Paid(1))
+        # A firewall has forgotten these connections. Each would use up a third of the timeout.
+        read_response = Mock(side_effect=TimeoutError)
+        for link in self.store._client._idle:
+            link.connection.read_response = read_response
+        self.assertEqual(self.store.load(account, "a"), (1, 0))
+        self.assertEqual(read_response.call_count, 1)
+
+    def test_a_stopping_worker_renews_its_lease_after_a_failed_renewal(self) -> None:
+        renewed = threading.Event()
+        exchange = self.store._client._exchange
+        failures = [Unavailable("no leader")]
+
+        async def fail_first_ack(link: Any, words: Any, *rest: Any) -> Any:
+            if words[1] == "ACK":
+                if failures:
+                    raise failures.pop()
+                renewed.set()
+            return await exchange(link, words, *rest)
+
+        def handle(_: Event) -> None:
+            worker.stop()
+            with patch.object(self.store._client, "_exchange", fail_first_ack):
+                renewed.wait(PATIENCE_SECONDS)
+
+        worker = self.store.group("g", lease=1).start(handle)
+        self.store.append("a", Paid(1))
+        worker.join()
+        self.assertTrue(renewed.is_set())
 
     def test_an_interrupted_request_does_not_answer_the_next_one(self) -> None:
         previous = signal.signal(signal.SIGALRM, signal.default_int_handler)

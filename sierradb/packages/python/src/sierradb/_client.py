@@ -82,6 +82,9 @@ class Client:
 
     async def close(self) -> None:
         self._is_closed = True
+        await self._close_idle()
+
+    async def _close_idle(self) -> None:
         while link := self._take_idle():
             await link.close()
 
@@ -167,6 +170,9 @@ class Client:
                     if slots:
                         slots.release()
                 self._fail_over(address)
+                if link and failure.code is None:
+                    # If a firewall has dropped them too, each would cost a third of the timeout.
+                    await self._close_idle()
                 if once and link:
                     raise failure
                 if (left := deadline - time.monotonic()) <= 0:

@@ -10,6 +10,7 @@ import os
 import socket
 import time
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from contextvars import ContextVar
 from dataclasses import dataclass
 from typing import Any
@@ -154,15 +155,14 @@ class _Consumer:
             delivery, now = self._delivery, time.monotonic()
             if delivery is None or delivery.is_over:
                 continue
-            if now - delivery.handler_started_at > self._worker.handler_timeout:
-                if delivery.next > delivery.acknowledged:
+            is_overdue = now - delivery.handler_started_at > self._worker.handler_timeout
+            needs_renewal = not is_overdue and now - delivery.renewed_at > delivery.lease / 3
+            if needs_renewal or delivery.next > delivery.acknowledged:
+                # A stopping worker does not retry requests, but its handler still needs the lease.
+                with suppress(Closed):
                     await self._renew(delivery)
-                elif now - delivery.renewed_at > delivery.lease:
-                    self._abandon(delivery, "the handler has exceeded handler_timeout")
-            elif delivery.next > delivery.acknowledged or (
-                now - delivery.renewed_at > delivery.lease / 3
-            ):
-                await self._renew(delivery)
+            elif now - delivery.renewed_at > delivery.lease:
+                self._abandon(delivery, "the handler has exceeded handler_timeout")
 
     async def _handle(self, batch: dict[bytes, Any], lease: float, sent: float) -> None:
         worker = self._worker
