@@ -23,7 +23,7 @@ const BOARD_PASSWORD: &str = "hush";
 /// Options of `cargo ci clients`.
 #[derive(clap::Args)]
 pub(crate) struct Options {
-    /// Test only the clients that need no tools beyond those of the test suite
+    /// Test only the clients that need no tools beyond those of the test suite, with few faults and no deliberate bugs
     #[arg(long)]
     pub(super) quick: bool,
     /// Test only the clients whose name contains this text; `scenarios` selects the drivers of all packages
