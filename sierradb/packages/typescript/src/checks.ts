@@ -1,0 +1,42 @@
+// Checks arguments, which can come from plain JavaScript or from parsed input.
+
+import { inspect } from "node:util";
+import { Invalid } from "./errors.js";
+import type { OneOrMany } from "./types.js";
+
+export function check(condition: unknown, message: string): asserts condition {
+  if (!condition) throw new Invalid(message);
+}
+
+/** Refuses unknown options, because a misspelled `expect` would silently check nothing. */
+export function checkOptions<T extends object>(options: T, names: readonly (keyof T)[]): void {
+  if (!isPlain(options)) throw new Invalid(`the options must be an object with any of ${names.join(", ")}`);
+  for (const name in options) {
+    if (!names.includes(name)) throw new Invalid(`the option ${name} is unknown: use ${names.join(", ")}`);
+  }
+}
+
+export function checkName(what: string, name: string): string {
+  if (typeof name === "string" && name) return name;
+  throw new Invalid(`${what} must be a string that is not empty, not ${inspect(name)}`);
+}
+
+export function checkMilliseconds(name: string, value: unknown): number {
+  if (typeof value === "number" && isCount(Math.floor(value))) return Math.ceil(value);
+  throw new Invalid(`${name} must be a number of milliseconds, not ${inspect(value)}`);
+}
+
+export function isCount(value: unknown): value is number {
+  return Number.isSafeInteger(value) && (value as number) >= 0;
+}
+
+/** Also accepts the object literals of other realms, such as the sandbox of a test runner. */
+export function isPlain(value: unknown): boolean {
+  if (typeof value !== "object" || value === null) return false;
+  const prototype: unknown = Object.getPrototypeOf(value);
+  return prototype === Object.prototype || prototype === null || Object.getPrototypeOf(prototype) === null;
+}
+
+export function many<T>(value: OneOrMany<T>): readonly T[] {
+  return Array.isArray(value) ? value : [value as T];
+}

@@ -1,0 +1,110 @@
+// Converts events to their form in requests, and from their forms in replies.
+
+import { check, checkName, isPlain, many } from "./checks.js";
+import { fromJson, toJson, type FullCodec } from "./codec.js";
+import { Invalid } from "./errors.js";
+import type { Text } from "./link.js";
+import type { TraceContext } from "./tracing.js";
+import type { Event, NewEvent, OneOrMany } from "./types.js";
+
+export const SNAPSHOT_PREFIX = "snapshot-";
+export const SNAPSHOT_TYPE = "Snapshot";
+
+const NAMES = [
+  "stream_id", "event_name", "stream_version", "partition_sequence", "partition_id",
+  "event_id", "timestamp", "metadata", "payload", "tags",
+] as const;
+export const FIELDS = ["FIELDS", NAMES.length, ...NAMES];
+
+/** An event in the reply to a command with `FIELDS`. */
+export type Row = [
+  stream: Text, type: Text, version: number, sequence: number, partition: number,
+  id: Text, time: number, metadata: Buffer | null, payload: Buffer | null, tags?: Text[],
+];
+
+export type EventMap = Record<(typeof NAMES)[number], unknown> & { erased?: boolean; position?: Text };
+
+export interface Page<T> {
+  events: T[];
+  has_more: boolean;
+  trimmed?: number;
+  ahead?: number;
+}
+
+export interface Encoded {
+  stream: string;
+  type: string;
+  payload: Text;
+  metadata: string;
+  tags: string[];
+}
+
+export function encode(codec: FullCodec, stream: string, events: OneOrMany<NewEvent>, trace?: TraceContext): Encoded[] {
+  checkName("a stream's name", stream);
+  return many(events).map((event) => {
+    const type = checkName("an event's type", event?.type);
+    const tags = many(event.tags ?? []).map((tag) => checkName("a tag", tag));
+    try {
+      const own = event.metadata;
+      check(!own || isPlain(own), "its metadata must be a plain object");
+      const entries = trace && own?.traceparent === undefined ? { ...own, ...trace } : own;
+      const metadata = entries ? toJson(entries) : "";
+      return { stream, type, payload: codec.encode(type, event.data), metadata: metadata === "{}" ? "" : metadata, tags };
+    } catch (cause) {
+      throw new Invalid(`failed to encode an event of type ${type}: ${messageOf(cause)}`, { cause });
+    }
+  });
+}
+
+export function decodeData(codec: FullCodec, stream: string, version: number, type: string, payload: Buffer): unknown {
+  try {
+    return codec.decode(type, payload);
+  } catch (cause) {
+    const problem = `failed to decode version ${version} of stream '${stream}' (${messageOf(cause)})`;
+    throw new Invalid(`${problem}: convert it in a codec, or leave its type out of \`events\` of connect`, { cause });
+  }
+}
+
+export function decodeMetadata(bytes: Buffer | null): Record<string, unknown> {
+  try {
+    const metadata = bytes?.length && fromJson(bytes);
+    return isPlain(metadata) ? (metadata as Record<string, unknown>) : {};
+  } catch {
+    return {}; // Other clients can store any bytes.
+  }
+}
+
+export function decodeRow(codec: FullCodec, row: Row): Event {
+  const [streamId, name, version, sequence, partition, id, time, metadata, payload, tags] = row;
+  const stream = streamId.toString();
+  const type = name.toString();
+  return {
+    type,
+    data: payload ? decodeData(codec, stream, version, type, payload) : undefined,
+    tags: tags?.map(String) ?? [],
+    metadata: decodeMetadata(metadata),
+    id: id.toString(),
+    stream,
+    version,
+    partition,
+    sequence,
+    time: new Date(time),
+    isErased: !payload,
+  } as Event;
+}
+
+/** Decodes the events of a command that has no `FIELDS`, and leaves out snapshots. */
+export function decodeMaps(codec: FullCodec, maps: readonly EventMap[]): Event[] {
+  return maps.flatMap((map) => {
+    const row = NAMES.map((name) => (name === "payload" && map.erased ? null : map[name])) as Row;
+    return isSnapshot(row) ? [] : Object.assign(decodeRow(codec, row), map.position && { position: `${map.position}` });
+  });
+}
+
+export function isSnapshot([stream, type]: Row): boolean {
+  return type.toString() === SNAPSHOT_TYPE && stream.toString().startsWith(SNAPSHOT_PREFIX);
+}
+
+function messageOf(error: unknown): string {
+  return error instanceof Error ? error.message : String(error);
+}

@@ -1,0 +1,8 @@
+/// <reference lib="esnext.disposable" preserve="true" />
+
+export * from "./errors.js";
+export type { Group } from "./group.js";
+export type { Reader } from "./read.js";
+export { connect, type Store } from "./store.js";
+export type * from "./types.js";
+export type { Worker } from "./worker.js";

@@ -1,0 +1,130 @@
+// Pages through a stream or through all events.
+//
+// A read advances only after it has decoded a page, so it can be continued after an error.
+// A generator would end silently instead.
+
+import { check, checkName, checkOptions, isCount } from "./checks.js";
+import { keyWords, type Client, type Scope } from "./client.js";
+import { decodeMaps, decodeRow, FIELDS, type EventMap, type Page, type Row } from "./events.js";
+import { FILTER, filterWords } from "./filter.js";
+import { BLOCK_MS, PAGE_EVENTS, POLL_MS } from "./limits.js";
+import type { Text } from "./link.js";
+import type { Event, Filter, OrderedEvent, ReadOptions, Word } from "./types.js";
+
+const OPTIONS = ["backward", "follow", "signal"] as const;
+// EREAD takes these words for options instead of streams.
+const EREAD_KEYWORD = /^(FROM|COUNT|BYTES|BLOCK|PARTITION_KEY)$/i;
+
+type Fetch<T> = (place: { isAtEnd: boolean }) => Promise<Page<T>>;
+
+/** An iterator of events. After an error or a `break`, it continues at the same place. */
+export class Reader<T> implements AsyncIterableIterator<T> {
+  readonly #fetch: Fetch<T>;
+  readonly #options: ReadOptions;
+  #page: Page<T> = { events: [], has_more: true };
+  #fetching?: Promise<unknown>;
+
+  /** @internal */
+  constructor(options: ReadOptions, fetch: Fetch<T>) {
+    check(!(options.backward && options.follow), "a read cannot follow new events backward: choose one of the two");
+    this.#options = { ...options };
+    this.#fetch = fetch;
+  }
+
+  [Symbol.asyncIterator](): this {
+    return this;
+  }
+
+  async next(): Promise<IteratorResult<T, undefined>> {
+    const value = await this.#take((events) => events.shift());
+    return value === undefined ? { done: true, value: undefined } : { done: false, value };
+  }
+
+  /** Yields arrays that are never empty. Those of a forward `readAll` never split a transaction. */
+  async *pages(): AsyncGenerator<T[], void> {
+    for (let page; (page = await this.#take((events) => events.splice(0))); ) yield page;
+  }
+
+  /** Returns all remaining events, which must fit in memory. */
+  async toArray(): Promise<T[]> {
+    check(!this.#options.follow, "a read with follow never ends: iterate over it with for await");
+    const pages = [];
+    try {
+      for await (const page of this.pages()) pages.push(page);
+    } catch (error) {
+      this.#page.events = [...pages, this.#page.events].flat(); // The caller has not seen them yet.
+      throw error;
+    }
+    return pages.flat();
+  }
+
+  async #take<R>(take: (events: T[]) => R): Promise<R | undefined> {
+    for (;;) {
+      this.#options.signal?.throwIfAborted();
+      const { events, has_more } = this.#page;
+      if (events.length) return take(events);
+      if (!has_more && !this.#options.follow) return undefined;
+      // Concurrent calls share the request, or they would get the same events.
+      await (this.#fetching ??= this.#fetch({ isAtEnd: !has_more })
+        .then((page) => (this.#page = page))
+        .finally(() => (this.#fetching = undefined)));
+    }
+  }
+}
+
+/** @internal */
+export function read({ client, key }: Scope, stream: string, options: ReadOptions & { start?: number }): Reader<Event> {
+  checkName("a stream's name", stream);
+  checkOptions(options, ["start", ...OPTIONS]);
+  const { start, backward, follow, signal } = options;
+  check(start === undefined || isCount(start), "start must be a version");
+  let next = start ?? (backward ? "+" : 0);
+  let partitionKey: Word[] | null = key ? null : [];
+
+  async function waitForEvent(): Promise<unknown> {
+    // EREAD needs the UUID of a key, which the server reveals once the stream exists.
+    if (!partitionKey) {
+      const info = await client.request<{ partition_key: Text } | null>(["ESINFO", stream, ...keyWords(key)], { signal });
+      partitionKey = info && ["PARTITION_KEY", info.partition_key];
+    }
+    if (!partitionKey || EREAD_KEYWORD.test(stream)) return client.pause(POLL_MS, signal);
+    const words = ["EREAD", "STREAMS", stream, ...partitionKey, "FROM", next, "COUNT", 1, "BLOCK", BLOCK_MS];
+    return client.request(words, { block: BLOCK_MS, signal });
+  }
+
+  return new Reader(options, async ({ isAtEnd }) => {
+    if (isAtEnd) await waitForEvent();
+    const span = backward ? ["-", next, "REV"] : [next, "+"];
+    const words = ["ESCAN", stream, ...span, ...keyWords(key), "COUNT", PAGE_EVENTS, ...FIELDS];
+    const page = await client.request<Page<Row>>(words, { signal });
+    check(
+      !follow || page.ahead === undefined,
+      `the next version of stream '${stream}' is ${page.ahead}, so following it from ${next} would skip events: ` +
+        "check where `start` comes from",
+    );
+    const events = page.events.map((row) => decodeRow(client.codec, row));
+    const last = events.at(-1);
+    if (last) next = last.version + (backward ? -1 : 1);
+    return { ...page, events };
+  });
+}
+
+/** @internal */
+export function readAll(client: Client, options: Filter & ReadOptions & { after?: string }): Reader<OrderedEvent> {
+  checkOptions(options, [...FILTER, "after", ...OPTIONS]);
+  const { after, backward, signal } = options;
+  check(/^(latest|[\da-f]{36})$/.test(after ?? "latest"), "after must be the position of an event or 'latest'");
+  const rest = ["ORDERED", "WITHPOSITION", backward ? "REV" : "WHOLE", ...filterWords(options), "COUNT", PAGE_EVENTS];
+  let cursor: Word = after ?? (backward ? "LATEST" : 0);
+
+  return new Reader(options, async ({ isAtEnd }) => {
+    // The first request never blocks, because its retry would give LATEST another meaning.
+    const block = isAtEnd ? BLOCK_MS : 0;
+    const words = ["EALL", cursor, ...rest, ...(block ? ["BLOCK", block] : [])];
+    const page = await client.request<Page<EventMap> & { cursor: Text }>(words, { block, signal });
+    const events = decodeMaps(client.codec, page.events) as OrderedEvent[];
+    client.observe(events.at(backward ? 0 : -1)?.position);
+    cursor = page.cursor;
+    return { ...page, events };
+  });
+}

@@ -1,0 +1,63 @@
+// Carries the W3C trace context from writers to handlers, if OpenTelemetry is installed.
+// The global propagator is not used, because it would also store baggage, which can contain personal data.
+
+import type * as OpenTelemetry from "@opentelemetry/api";
+import type { Event } from "./types.js";
+
+const TRACEPARENT = /^(?!ff)[\da-f]{2}-([\da-f]{32})-([\da-f]{16})-([\da-f]{2})(-|$)/;
+
+export interface TraceContext {
+  traceparent: string;
+  tracestate?: string;
+}
+
+let api: typeof OpenTelemetry | undefined;
+
+/** `connect` calls this, because CommonJS cannot require a module with a top-level await. */
+export async function loadTracing(): Promise<void> {
+  try {
+    api ??= await import("@opentelemetry/api");
+  } catch {
+    // The dependency is optional.
+  }
+}
+
+export function currentTrace(): TraceContext | undefined {
+  const span = api?.trace.getSpanContext(api.context.active());
+  if (!span || !api?.isSpanContextValid(span)) return undefined;
+  return {
+    traceparent: `00-${span.traceId}-${span.spanId}-${span.traceFlags.toString(16).padStart(2, "0")}`,
+    tracestate: span.traceState?.serialize() || undefined,
+  };
+}
+
+export function inHandlerSpan(group: string, events: readonly Event[], handle: () => unknown): unknown {
+  if (!api) return handle();
+  const { trace, createTraceState, isSpanContextValid, ROOT_CONTEXT, SpanKind, SpanStatusCode } = api;
+  const links = new Map<string, OpenTelemetry.Link>();
+  for (const { metadata: { traceparent, tracestate } } of events) {
+    if (typeof traceparent !== "string") continue;
+    const [, traceId = "", spanId = "", flags = ""] = TRACEPARENT.exec(traceparent) ?? [];
+    const traceState = typeof tracestate === "string" ? createTraceState(tracestate) : undefined;
+    const context = { traceId, spanId, traceFlags: parseInt(flags, 16), traceState, isRemote: true };
+    if (isSpanContextValid(context)) links.set(traceparent, { context });
+  }
+  const attributes = { "messaging.system": "sierradb", "messaging.consumer.group.name": group };
+  const options = { kind: SpanKind.CONSUMER, links: [...links.values()], attributes };
+  return trace.getTracer("sierradb").startActiveSpan(`process ${group}`, options, ROOT_CONTEXT, async (span) => {
+    try {
+      await handle();
+    } catch (error) {
+      span.setStatus({ code: SpanStatusCode.ERROR, message: errorType(error) });
+      throw error;
+    } finally {
+      span.end();
+    }
+  });
+}
+
+/** Describes an error without its message, which can contain personal data. */
+export function errorType(error: unknown): string {
+  if (!(error instanceof Error)) return typeof error;
+  return String((error.name === "Error" ? error.constructor.name : error.name) || "Error");
+}

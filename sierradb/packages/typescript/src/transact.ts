@@ -1,0 +1,232 @@
+// Runs a decision, and stores its events only if everything that it has read is unchanged.
+
+import { check, checkName, checkOptions } from "./checks.js";
+import { backoff, jitter, keyWords, type Scope } from "./client.js";
+import { Closed, Conflict, DatabaseChanged, DuplicateId, Invalid, Unavailable } from "./errors.js";
+import { decodeMaps, encode, type Encoded, type EventMap, type Page } from "./events.js";
+import { alternatives, FILTER, filterWords } from "./filter.js";
+import * as limits from "./limits.js";
+import { load } from "./load.js";
+import { currentTrace, type TraceContext } from "./tracing.js";
+import type { AnyEvent, Event, Filter, Model, NewEvent, OneOrMany, Receipt, Transaction, Version } from "./types.js";
+import { write, writeId, written } from "./write.js";
+
+export async function transact<E extends AnyEvent>(
+  scope: Scope, decide: (tx: Transaction<E>) => unknown, options: { id?: string },
+): Promise<Receipt> {
+  checkOptions(options, ["id"]);
+  check(typeof decide === "function", "decide must be a function");
+  const { client, key } = scope;
+  client.pool.checkOpen();
+  const id = writeId(options.id);
+  const trace = currentTrace();
+  let idKey = key;
+  for (let run = 1; ; run++) {
+    const decision = new Decision(scope, trace);
+    const failure = await decision.run(decide);
+    // All streams of a write have the same key, so any of them finds its id.
+    idKey = key ?? decision.firstStream ?? idKey;
+    let conflict;
+    if (!failure && decision.events.length) {
+      try {
+        return await decision.commit(id);
+      } catch (error) {
+        const receipt = error instanceof DuplicateId && (await written(client, idKey, id));
+        if (receipt) return receipt;
+        if (!(error instanceof Conflict)) throw error;
+        // With unchanged reads, another run would break requireNone again.
+        if (decision.forbidden.size && error.sequence !== undefined && !(await decision.findChange())) throw error;
+        conflict = error;
+      }
+    } else {
+      try {
+        const receipt = options.id !== undefined && (await written(client, idKey, id));
+        if (receipt) return receipt;
+      } catch (error) {
+        // Only the rule `single` has ids without a key. Under other rules, a decision that rejects
+        // its input before it names a stream must still report its own error.
+        if (idKey !== undefined || !(error instanceof Invalid && error.code === "INVALIDARG")) throw error;
+      }
+      // Several reads can show a state that never existed, such as half of a transfer.
+      conflict = decision.readCount > 1 && (await decision.findChange());
+      if (!conflict && failure) throw failure.error;
+      if (!conflict) return { id, versions: {}, sequences: {}, repeated: false };
+    }
+    if (run > limits.CONFLICT_RETRIES_MAX) throw conflict;
+    await client.pause(jitter(backoff(run, limits.CONFLICT_PAUSE_MS)));
+  }
+}
+
+/** No event may match `words` from the sequence `start`. A map of conditions has the JSON of `words` as its key. */
+interface Condition {
+  words: string[];
+  start: number;
+}
+
+/** Records what one run of `decide` reads and appends. */
+class Decision {
+  readonly events: Encoded[] = [];
+  readonly forbidden = new Map<string, Condition>();
+  firstStream?: string;
+  readCount = 0;
+  readonly #versions = new Map<string, Version>();
+  readonly #queries = new Map<string, Condition>();
+  readonly #loads = new Map<string, Promise<unknown>>();
+  readonly #reads: Read<unknown>[] = [];
+  #isOver = false;
+
+  constructor(private readonly scope: Scope, private readonly trace?: TraceContext) {}
+
+  /** Returns the error with which `decide` has rejected the request, if any. */
+  async run<E extends AnyEvent>(decide: (tx: Transaction<E>) => unknown): Promise<{ error: unknown } | undefined> {
+    try {
+      await decide({
+        load: (model, stream) => {
+          const state = this.#load(model, stream, this.#loads.get(stream));
+          this.#loads.set(stream, state);
+          return this.#track(state);
+        },
+        query: (filter = {}) => this.#track(this.#query(filter)) as Promise<never[]>,
+        requireNone: (filter) => this.#requireNone(filter),
+        append: (stream, events) => this.#append(stream, events),
+      });
+    } catch (error) {
+      // These are not the decision's answer, and a lookup would not help.
+      if (error instanceof Closed || error instanceof DatabaseChanged || error instanceof Unavailable) throw error;
+      return { error };
+    } finally {
+      this.#isOver = true;
+    }
+    const hasWaited = this.#reads.every((read) => read.isAwaited && read.isSettled);
+    check(hasWaited, "decide has returned without the result of a read: await every tx.load and tx.query");
+    return undefined;
+  }
+
+  async commit(id: string): Promise<Receipt> {
+    if (this.forbidden.size) await this.#searchKey();
+    const checks = [...this.#versions].flatMap(([stream, version]) => ["CHECK", "STREAM", stream, version]);
+    for (const { words, start } of new Map([...this.#queries, ...this.forbidden]).values()) {
+      checks.push("CHECK", ...words, "FROM", start);
+    }
+    return write(this.scope, { id, checks, events: this.events });
+  }
+
+  /** Reads again. Without a change, all reads were true at the time of the last one. */
+  async findChange(): Promise<Conflict | undefined> {
+    const { client, key } = this.scope;
+    for (const [stream, expected] of this.#versions) {
+      const actual = (await client.request<number | null>(["ESVER", stream, ...keyWords(key)])) ?? "empty";
+      if (actual !== expected) {
+        return new Conflict(`stream '${stream}' has changed during the decision`, { stream, expected, actual });
+      }
+    }
+    for (const condition of this.#queries.values()) {
+      const [event] = (await this.#search(condition)).events;
+      if (event) return new Conflict("the result of a query has changed during the decision", { sequence: event.sequence });
+    }
+    return undefined;
+  }
+
+  async #load<S, E extends AnyEvent>(model: Model<S, E>, stream: string, previous?: Promise<unknown>): Promise<S> {
+    this.#touch(stream);
+    // Loads of one stream take turns, so that each sees what was appended right after the one before it.
+    if (previous) await Promise.allSettled([previous]);
+    const { state, version } = await load(this.scope, model, stream);
+    this.#checkRunning();
+    this.readCount++;
+    // If two loads disagree, the older version makes the decision run again.
+    const known = this.#versions.get(stream) ?? version;
+    this.#versions.set(stream, known === "empty" || version === "empty" ? "empty" : Math.min(known, version));
+    return this.events
+      .filter((event) => event.stream === stream)
+      .map(({ type, payload }) => ({ type, data: this.scope.client.codec.decode(type, Buffer.from(payload)) }) as E)
+      .reduce((before, event) => model.evolve(before, event), state);
+  }
+
+  async #query(filter: Filter): Promise<Event[]> {
+    const wanted = this.#alternatives(filter);
+    const { events, next } = await this.#search({ words: filterWords(filter), start: 0 });
+    this.#checkRunning();
+    this.readCount++;
+    for (const words of wanted) {
+      const name = JSON.stringify(words);
+      this.#queries.set(name, { words, start: Math.min(next, this.#queries.get(name)?.start ?? next) });
+    }
+    return events;
+  }
+
+  #requireNone(filter: Filter): void {
+    const wanted = this.#alternatives(filter);
+    check(Object.keys(filter).length, "requireNone needs a filter, such as { tags: 'name:ada' }");
+    for (const words of wanted) this.forbidden.set(JSON.stringify(words), { words, start: 0 });
+  }
+
+  #append(stream: string, events: OneOrMany<NewEvent>): void {
+    this.#touch(stream);
+    for (const event of encode(this.scope.client.codec, stream, events, this.trace)) this.events.push(event);
+  }
+
+  async #search({ words, start }: Condition): Promise<{ events: Event[]; next: number }> {
+    const { client } = this.scope;
+    const key = await this.#searchKey();
+    const pages = [];
+    for (let next = start; ; ) {
+      const request = ["EREAD", "KEY", key, "FROM", next, ...words, "COUNT", limits.PAGE_EVENTS];
+      const page = await client.request<Page<EventMap> & { next: Record<string, number> }>(request);
+      pages.push(decodeMaps(client.codec, page.events));
+      next = Object.values(page.next)[0]!;
+      if (!page.has_more) return { events: pages.flat(), next };
+    }
+  }
+
+  async #searchKey(): Promise<string> {
+    check(
+      this.scope.key ?? (await this.scope.client.isSingle()),
+      "query and requireNone search one key: use store.keyed(name), or a database created with --key-rule single",
+    );
+    return this.scope.key ?? "single"; // Under that rule, every name gives the same key.
+  }
+
+  #track<T>(result: Promise<T>): Promise<T> {
+    const read = new Read(result);
+    this.#reads.push(read);
+    return read;
+  }
+
+  #alternatives(filter: Filter): string[][] {
+    this.#checkRunning();
+    checkOptions(filter, FILTER);
+    return alternatives(filter);
+  }
+
+  #touch(stream: string): void {
+    this.#checkRunning();
+    checkName("a stream's name", stream);
+    this.firstStream ??= stream;
+  }
+
+  #checkRunning(): void {
+    check(!this.#isOver, "the transaction is over: use it only until decide returns");
+  }
+}
+
+/**
+ * A promise that knows whether it was awaited. Without `await`, a test such as `tx.load(…) < amount`
+ * is always false, even if the load finishes in time. A forgotten read causes no unhandled rejection.
+ */
+class Read<T> extends Promise<T> {
+  static override readonly [Symbol.species] = Promise;
+  isAwaited = false;
+  isSettled = false;
+
+  constructor(result: Promise<T>) {
+    super((resolve) => resolve(result));
+    const settle = (): boolean => (this.isSettled = true);
+    void super.then(settle, settle);
+  }
+
+  override then: Promise<T>["then"] = (onValue, onError) => {
+    this.isAwaited = true;
+    return super.then(onValue, onError);
+  };
+}

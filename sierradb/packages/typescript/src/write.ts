@@ -1,0 +1,136 @@
+// Stores events under a write id, and finds the writes of earlier calls.
+
+import { randomUUID } from "node:crypto";
+import { isDeepStrictEqual } from "node:util";
+import { check, checkName, checkOptions, isCount } from "./checks.js";
+import { keyWords, type Client, type Scope } from "./client.js";
+import type { FullCodec } from "./codec.js";
+import { Denied, DuplicateId, Invalid } from "./errors.js";
+import { decodeMetadata, encode, FIELDS, type Encoded, type Page, type Row } from "./events.js";
+import type { Text } from "./link.js";
+import { currentTrace } from "./tracing.js";
+import type { AppendOptions, NewEvent, OneOrMany, Receipt, Word } from "./types.js";
+
+interface Write {
+  id: string;
+  checks: readonly Word[];
+  events: readonly Encoded[];
+  timeout?: number;
+}
+
+interface WriteReply {
+  partition_id: number;
+  first_partition_sequence: number;
+  events: { stream_id: Text; stream_version: number }[];
+  position: Text | null;
+  repeated: boolean;
+}
+
+export function writeId(given?: string): string {
+  // The server takes `*` for a write without an id, which a retry would store twice.
+  check(given !== "*", "a write id cannot be '*': choose another, or omit it");
+  return given === undefined ? randomUUID() : checkName("a write id", given);
+}
+
+export async function write({ client, key }: Scope, { id, checks, events, timeout }: Write): Promise<Receipt> {
+  const words: Word[] = ["EWRITE", id, "STRICT", "WITHPOSITION"];
+  if (client.position) words.push("AFTER", client.position);
+  words.push(...keyWords(key), ...checks);
+  for (const { stream, type, payload, metadata, tags } of events) {
+    words.push("EVENT", stream, type, "PAYLOAD", payload);
+    if (metadata) words.push("METADATA", metadata);
+    for (const tag of tags) words.push("TAG", tag);
+  }
+  return toReceipt(client, id, await client.request(words, { writeId: id, timeout }));
+}
+
+export async function append(
+  scope: Scope, stream: string, given: OneOrMany<NewEvent>, options: AppendOptions,
+): Promise<Receipt> {
+  checkOptions(options, ["expect", "id"]);
+  const { client, key } = scope;
+  const { expect } = options;
+  const isValid = expect === undefined || expect === "empty" || expect === "exists" || isCount(expect);
+  check(isValid, "expect must be a version, 'empty' or 'exists'");
+  const id = writeId(options.id);
+  const events = encode(client.codec, stream, given, currentTrace());
+  check(events.length, "the array of events is empty: append at least one");
+  try {
+    return await write(scope, { id, checks: expect === undefined ? [] : ["CHECK", "STREAM", stream, expect], events });
+  } catch (error) {
+    if (!(error instanceof DuplicateId)) throw error;
+    // A repeated call usually has another trace context, which the server takes for content.
+    try {
+      const reply = await find(client, key ?? stream, id);
+      if (reply && (await hasEvents(scope, stream, reply, events))) return toReceipt(client, id, reply);
+    } catch (cause) {
+      if (!(cause instanceof Denied)) throw cause;
+      const hint = "To ignore trace contexts, the user must be able to read the stream";
+      throw new DuplicateId(`${error.message}. ${hint}`, { code: error.code, cause });
+    }
+    throw error;
+  }
+}
+
+export async function written(client: Client, key: string | undefined, id: string): Promise<Receipt | undefined> {
+  const reply = await find(client, key, writeId(checkName("a write id", id)));
+  return reply ? toReceipt(client, id, reply) : undefined;
+}
+
+async function find(client: Client, key: string | undefined, id: string): Promise<WriteReply | null> {
+  try {
+    return await client.request(["EWRITTEN", id, ...keyWords(key), "WITHPOSITION"]);
+  } catch (error) {
+    if (key !== undefined || !(error instanceof Invalid)) throw error;
+    const hint = "Unless the key rule is single, pass `stream` or use store.keyed(name)";
+    throw new Invalid(`${error.message}. ${hint}`, { code: error.code });
+  }
+}
+
+async function hasEvents({ client, key }: Scope, stream: string, reply: WriteReply, events: Encoded[]): Promise<boolean> {
+  const stored = reply.events;
+  if (stored.length !== events.length || stored.some((each) => `${each.stream_id}` !== stream)) return false;
+  const first = stored[0]!.stream_version;
+  for (let count = 0; count < events.length; ) {
+    const span = [first + count, first + events.length - 1];
+    const page = await client.request<Page<Row>>(["ESCAN", stream, ...span, ...keyWords(key), ...FIELDS]);
+    if (page.trimmed || !(page.events.length || page.has_more)) return false;
+    for (const row of page.events) if (!isSame(client.codec, row, events[count++]!)) return false;
+  }
+  return true;
+}
+
+function isSame(codec: FullCodec, [, type, , , , , , metadata, payload, tags]: Row, event: Encoded): boolean {
+  if (`${type}` !== event.type) return false;
+  if (!payload) return true; // The server does not compare erased content either.
+  if (!isDeepStrictEqual(new Set(tags?.map(String)), new Set(event.tags))) return false;
+  const untraced = (bytes: Buffer | null): object => ({ ...decodeMetadata(bytes), traceparent: "", tracestate: "" });
+  if (!isDeepStrictEqual(untraced(metadata), untraced(Buffer.from(event.metadata)))) return false;
+  const own = Buffer.from(event.payload);
+  if (payload.equals(own)) return true;
+  // Equal data can have other bytes, such as another order of keys.
+  try {
+    const data = codec.decode(event.type, payload);
+    return data !== undefined && isDeepStrictEqual(data, codec.decode(event.type, own));
+  } catch {
+    return false;
+  }
+}
+
+function toReceipt(client: Client, id: string, reply: WriteReply): Receipt {
+  // The maps get their prototype last, because a stream can be named `__proto__`. This also keeps
+  // V8 from creating a hidden class for each stream.
+  const versions: Record<string, number> = Object.create(null);
+  const sequences: Record<string, number> = Object.create(null);
+  let sequence = reply.first_partition_sequence;
+  for (const event of reply.events) {
+    const stream = event.stream_id.toString();
+    versions[stream] = event.stream_version;
+    sequences[stream] = sequence++;
+  }
+  Object.setPrototypeOf(versions, Object.prototype);
+  Object.setPrototypeOf(sequences, Object.prototype);
+  const position = reply.position?.toString();
+  client.observe(position);
+  return { id, versions, sequences, partition: reply.partition_id, position, repeated: reply.repeated };
+}
