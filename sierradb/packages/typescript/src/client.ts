@@ -134,6 +134,8 @@ export class Client {
           unwatch?.();
           this.pool.giveBack(loan);
         }
+        // If a firewall has dropped the idle connections too, each would cost a third of the timeout.
+        if (loan.link && !failure.code) this.pool.closeIdle();
         if (once && loan.link) throw failure;
         const { message, code } = failure;
         const left = deadline - performance.now();

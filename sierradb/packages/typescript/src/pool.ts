@@ -76,6 +76,10 @@ export class Pool {
 
   close(): void {
     this.#isClosed = true;
+    this.closeIdle();
+  }
+
+  closeIdle(): void {
     for (const link of this.#idle.splice(0)) link.close();
   }
 

@@ -35,14 +35,13 @@ export class Reader<T> implements AsyncIterableIterator<T> {
     return this;
   }
 
-  async next(): Promise<IteratorResult<T, undefined>> {
-    const value = await this.#take((events) => events.shift());
-    return value === undefined ? { done: true, value: undefined } : { done: false, value };
+  next(): Promise<IteratorResult<T, undefined>> {
+    return this.#take((events) => events.shift()!);
   }
 
   /** Yields arrays that are never empty. Those of a forward `readAll` never split a transaction. */
-  async *pages(): AsyncGenerator<T[], void> {
-    for (let page; (page = await this.#take((events) => events.splice(0))); ) yield page;
+  pages(): AsyncIterableIterator<T[]> {
+    return { next: () => this.#take((events) => events.splice(0)), [Symbol.asyncIterator]: () => this.pages() };
   }
 
   /** Returns all remaining events, which must fit in memory. */
@@ -58,12 +57,12 @@ export class Reader<T> implements AsyncIterableIterator<T> {
     return pages.flat();
   }
 
-  async #take<R>(take: (events: T[]) => R): Promise<R | undefined> {
+  async #take<R>(take: (events: T[]) => R): Promise<IteratorResult<R, undefined>> {
     for (;;) {
       this.#options.signal?.throwIfAborted();
       const { events, has_more } = this.#page;
-      if (events.length) return take(events);
-      if (!has_more && !this.#options.follow) return undefined;
+      if (events.length) return { done: false, value: take(events) };
+      if (!has_more && !this.#options.follow) return { done: true, value: undefined };
       // Concurrent calls share the request, or they would get the same events.
       await (this.#fetching ??= this.#fetch({ isAtEnd: !has_more })
         .then((page) => (this.#page = page))

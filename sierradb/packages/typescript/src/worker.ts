@@ -208,6 +208,8 @@ class Delivery {
         this.renewedAt = sentAt;
       })
       .catch((error: unknown) => {
+        // A stopping worker does not retry requests, but its handler still needs the next renewal.
+        if (error instanceof Closed && this.context.signal.aborted) return;
         if (!isLoss(error)) this.context.abort(error);
         if (!this.#isOver) this.#abandon(error);
       })

@@ -12,7 +12,7 @@ class Rejected extends Error {
   name = "Rejected";
 }
 
-let store, nextItem, group, worker, receipt, handled, release, runs;
+let store, iterator, group, worker, receipt, handled, release, runs;
 
 const calls = {
   async connect({ addresses, ...options }) {
@@ -33,7 +33,7 @@ const calls = {
   read_all: ({ count, pages, ...options }, store) => open(store.readAll(options), pages, count),
   async next({ count = Infinity }) {
     const items = [];
-    for (let item; items.length < count && !(item = await nextItem()).done; ) items.push(item.value);
+    for (let item; items.length < count && !(item = await iterator.next()).done; ) items.push(item.value);
     return items;
   },
   group: async ({ name, ...options }, store) => void (group = await store.group(name, options)),
@@ -76,7 +76,7 @@ function account(snapshot) {
 }
 
 function open(reader, pages, count) {
-  nextItem = () => (pages ? reader.pages() : reader).next();
+  iterator = pages ? reader.pages() : reader;
   return calls.next({ count });
 }
 
