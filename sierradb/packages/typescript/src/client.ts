@@ -29,6 +29,8 @@ interface RequestOptions {
   /** Ends a blocking request and the pauses between attempts. */
   signal?: AbortSignal;
   isWorker?: boolean;
+  /** Keeps the request out of pipelines. */
+  isAlone?: boolean;
 }
 
 /** A client, and the key of a keyed store. */
@@ -99,7 +101,7 @@ export class Client {
 
   /** Sends a request until it gets a final reply. */
   async request<T>(given: readonly Word[], options: RequestOptions = {}): Promise<T> {
-    const { writeId, once, block = 0, timeout = this.#timeout, signal, isWorker } = options;
+    const { writeId, once, block = 0, timeout = this.#timeout, signal, isWorker, isAlone } = options;
     const words = given.map(toText);
     const deadline = performance.now() + timeout;
     let unsupported: Set<Address | undefined> | undefined;
@@ -108,7 +110,7 @@ export class Client {
       for (let attempt = 1; ; attempt++) {
         this.pool.checkOpen();
         // A retry goes alone, because another request of its pipeline may have caused the failure.
-        const use = isWorker ? "worker" : once || block || attempt > 1 ? "alone" : "shared";
+        const use = isWorker ? "worker" : isAlone || once || block || attempt > 1 ? "alone" : "shared";
         const loan = this.pool.borrow({ deadline, block, use });
         let failure, unwatch;
         try {

@@ -107,7 +107,7 @@ async function save<S>(scope: Scope, { stream, schema, version }: Snapshots<S>, 
   try {
     const payload = scope.client.codec.encodeState(schema, end.state);
     const event = { stream, type: SNAPSHOT_TYPE, payload, metadata: `${end.version} ${end.eventId} ${schema}`, tags: [] };
-    await write(scope, { id: writeId(), checks: ["CHECK", "STREAM", stream, version], events: [event], timeout: 0 });
+    await write(scope, { id: writeId(), expected: new Map([[stream, version]]), events: [event], timeout: 0 });
   } catch (error) {
     // It is normal that another load is faster, or that the user may only read.
     if (error instanceof Conflict || error instanceof Denied) debug("failed to save a snapshot: %s", error.message);

@@ -104,11 +104,9 @@ class Decision {
 
   async commit(id: string): Promise<Receipt> {
     if (this.forbidden.size) await this.#searchKey();
-    const checks = [...this.#versions].flatMap(([stream, version]) => ["CHECK", "STREAM", stream, version]);
-    for (const { words, start } of new Map([...this.#queries, ...this.forbidden]).values()) {
-      checks.push("CHECK", ...words, "FROM", start);
-    }
-    return write(this.scope, { id, checks, events: this.events });
+    const conditions = new Map([...this.#queries, ...this.forbidden]);
+    const checks = [...conditions.values()].flatMap(({ words, start }) => ["CHECK", ...words, "FROM", start]);
+    return write(this.scope, { id, expected: this.#versions, checks, events: this.events });
   }
 
   /** Reads again. Without a change, all reads were true at the time of the last one. */

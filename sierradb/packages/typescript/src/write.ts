@@ -9,11 +9,13 @@ import { Denied, DuplicateId, Invalid } from "./errors.js";
 import { decodeMetadata, encode, FIELDS, type Encoded, type Page, type Row } from "./events.js";
 import type { Text } from "./link.js";
 import { currentTrace } from "./tracing.js";
-import type { AppendOptions, NewEvent, OneOrMany, Receipt, Word } from "./types.js";
+import type { AppendOptions, Expect, NewEvent, OneOrMany, Receipt, Word } from "./types.js";
 
 interface Write {
   id: string;
-  checks: readonly Word[];
+  expected?: ReadonlyMap<string, Expect>;
+  /** The conditions with filters. */
+  checks?: readonly Word[];
   events: readonly Encoded[];
   timeout?: number;
 }
@@ -32,16 +34,23 @@ export function writeId(given?: string): string {
   return given === undefined ? randomUUID() : checkName("a write id", given);
 }
 
-export async function write({ client, key }: Scope, { id, checks, events, timeout }: Write): Promise<Receipt> {
+export async function write({ client, key }: Scope, request: Write): Promise<Receipt> {
+  const { id, expected, checks = [], events, timeout } = request;
   const words: Word[] = ["EWRITE", id, "STRICT", "WITHPOSITION"];
   if (client.position) words.push("AFTER", client.position);
-  words.push(...keyWords(key), ...checks);
+  words.push(...keyWords(key));
+  expected?.forEach((version, stream) => words.push("CHECK", "STREAM", stream, version));
+  words.push(...checks);
   for (const { stream, type, payload, metadata, tags } of events) {
     words.push("EVENT", stream, type, "PAYLOAD", payload);
     if (metadata) words.push("METADATA", metadata);
     for (const tag of tags) words.push("TAG", tag);
   }
-  return toReceipt(client, id, await client.request(words, { writeId: id, timeout }));
+  // With a key, the server first looks up the streams that may be new. Such writes do not overlap on one
+  // connection, so in a pipeline each would wait for the fsync of the one before it.
+  const isAlone = key !== undefined &&
+    (events.some(({ stream }) => !expected?.has(stream)) || [...(expected?.values() ?? [])].includes("empty"));
+  return toReceipt(client, id, await client.request(words, { writeId: id, timeout, isAlone }));
 }
 
 export async function append(
@@ -56,7 +65,7 @@ export async function append(
   const events = encode(client.codec, stream, given, currentTrace());
   check(events.length, "the array of events is empty: append at least one");
   try {
-    return await write(scope, { id, checks: expect === undefined ? [] : ["CHECK", "STREAM", stream, expect], events });
+    return await write(scope, { id, expected: expect === undefined ? undefined : new Map([[stream, expect]]), events });
   } catch (error) {
     if (!(error instanceof DuplicateId)) throw error;
     // A repeated call usually has another trace context, which the server takes for content.
