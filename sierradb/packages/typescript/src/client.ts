@@ -114,7 +114,7 @@ export class Client {
         const loan = this.pool.borrow({ deadline, block, use });
         let failure, unwatch;
         try {
-          const link = await loan.ready!;
+          const link = loan.link ?? (await loan.ready!);
           if (block) {
             this.#checkWanted(signal);
             // A batch that is already on its way must arrive, or it stays leased to nobody.

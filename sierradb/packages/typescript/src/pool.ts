@@ -39,7 +39,7 @@ export class Pool {
 
   constructor(readonly addresses: readonly Address[], readonly attemptTimeout: number, public databaseId: string) {}
 
-  /** The caller must await `ready`, and call `giveBack` whatever happens. */
+  /** The caller must await `ready` unless `link` is set, and call `giveBack` whatever happens. */
   borrow(demand: Demand): Loan {
     const { use, block } = demand;
     if (use === "shared" && this.#shared?.users && this.#shared.users < limits.PIPELINE_MAX) {

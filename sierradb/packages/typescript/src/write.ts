@@ -1,6 +1,6 @@
 // Stores events under a write id, and finds the writes of earlier calls.
 
-import { randomUUID } from "node:crypto";
+import { randomBytes } from "node:crypto";
 import { isDeepStrictEqual } from "node:util";
 import { check, checkName, checkOptions, isCount } from "./checks.js";
 import { keyWords, type Client, type Scope } from "./client.js";
@@ -10,6 +10,10 @@ import { decodeMetadata, encode, FIELDS, type Encoded, type Page, type Row } fro
 import type { Text } from "./link.js";
 import { currentTrace } from "./tracing.js";
 import type { AppendOptions, Expect, NewEvent, OneOrMany, Receipt, Word } from "./types.js";
+
+// A random prefix and a counter are as unique as a UUID for each write, and cheaper.
+const ID_PREFIX = randomBytes(16).toString("hex");
+let idCount = 0;
 
 interface Write {
   id: string;
@@ -31,10 +35,10 @@ interface WriteReply {
 export function writeId(given?: string): string {
   // The server takes `*` for a write without an id, which a retry would store twice.
   check(given !== "*", "a write id cannot be '*': choose another, or omit it");
-  return given === undefined ? randomUUID() : checkName("a write id", given);
+  return given === undefined ? ID_PREFIX + (idCount++).toString(36) : checkName("a write id", given);
 }
 
-export async function write({ client, key }: Scope, request: Write): Promise<Receipt> {
+export function write({ client, key }: Scope, request: Write): Promise<Receipt> {
   const { id, expected, checks = [], events, timeout } = request;
   const words: Word[] = ["EWRITE", id, "STRICT", "WITHPOSITION"];
   if (client.position) words.push("AFTER", client.position);
@@ -50,7 +54,7 @@ export async function write({ client, key }: Scope, request: Write): Promise<Rec
   // connection, so in a pipeline each would wait for the fsync of the one before it.
   const isAlone = key !== undefined &&
     (events.some(({ stream }) => !expected?.has(stream)) || [...(expected?.values() ?? [])].includes("empty"));
-  return toReceipt(client, id, await client.request(words, { writeId: id, timeout, isAlone }));
+  return client.request<WriteReply>(words, { writeId: id, timeout, isAlone }).then((reply) => toReceipt(client, id, reply));
 }
 
 export async function append(
@@ -127,7 +131,7 @@ function isSame(codec: FullCodec, [, type, , , , , , metadata, payload, tags]: R
 }
 
 function toReceipt(client: Client, id: string, reply: WriteReply): Receipt {
-  // The maps get their prototype last, because a stream can be named `__proto__`. This also keeps
+  // The maps have no prototype, because a stream can be named `__proto__`. This also keeps
   // V8 from creating a hidden class for each stream.
   const versions: Record<string, number> = Object.create(null);
   const sequences: Record<string, number> = Object.create(null);
@@ -137,8 +141,6 @@ function toReceipt(client: Client, id: string, reply: WriteReply): Receipt {
     versions[stream] = event.stream_version;
     sequences[stream] = sequence++;
   }
-  Object.setPrototypeOf(versions, Object.prototype);
-  Object.setPrototypeOf(sequences, Object.prototype);
   const position = reply.position?.toString();
   client.observe(position);
   return { id, versions, sequences, partition: reply.partition_id, position, repeated: reply.repeated };

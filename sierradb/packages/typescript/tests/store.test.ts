@@ -31,7 +31,7 @@ test("values that JSON would change are refused, and so are misspelled options",
 test("falsy data and a stream named __proto__ are ordinary values", async () => {
   const values = [null, 0, "", false];
   const receipt = await store.append("__proto__", values.map((data) => ({ ...event, data })));
-  assert.deepEqual(receipt.versions, { ["__proto__"]: 3 });
+  assert.deepEqual(Object.entries(receipt.versions), [["__proto__", 3]]);
   assert.deepEqual((await store.read("__proto__").toArray()).map(({ data }) => data), values);
   assert.equal((await store.load(count, "__proto__")).state, 4);
 });
@@ -93,7 +93,7 @@ test("concurrent loads of one stream see each other's appends", async () => {
   const reserve = async (tx: Transaction): Promise<void> => {
     if ((await tx.load(count, "seat")) === 0) tx.append("seat", event);
   };
-  assert.deepEqual((await store.transact((tx) => Promise.all([reserve(tx), reserve(tx)]))).versions, { seat: 0 });
+  assert.deepEqual((await store.transact((tx) => Promise.all([reserve(tx), reserve(tx)]))).versions.seat, 0);
 });
 
 test("a decision that rejects with undefined stores nothing", async () => {
@@ -119,7 +119,7 @@ test("an oversized request does not fail the others in its pipeline", async () =
 test("a killed connection is replaced without an unhandled error", async () => {
   await using own = await connect(server.address);
   assert.equal(await store.call("CLIENT", "KILL", "ID", await own.call<number>("CLIENT", "ID")), 1);
-  assert.deepEqual((await own.append("killed", event)).versions, { killed: 0 });
+  assert.deepEqual((await own.append("killed", event)).versions.killed, 0);
 });
 
 test("a reader yields each event once, across concurrent calls and a break", async () => {
