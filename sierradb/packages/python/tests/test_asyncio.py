@@ -86,3 +86,33 @@ class AsyncioTest(StoreTestCase, IsolatedAsyncioTestCase):
         async with group.start_batches(batches.put):
             await group.wait(receipt)
         self.assertEqual([event.version for event in batches.get_nowait()], [0, 1])
+
+    async def test_a_decision_that_forgets_await_stores_nothing(self) -> None:
+        async def decide(tx: Transaction) -> None:
+            if tx.load(account, "a"):
+                tx.append("a", Paid(1))
+
+        with self.assertWarns(RuntimeWarning), self.assertRaisesRegex(Invalid, "await each"):
+            await self.aio.transact(decide)
+        self.assertEqual(await self.aio.load(account, "a"), (0, "empty"))
+
+    async def test_a_task_that_outlives_its_handler_can_wait_for_the_worker(self) -> None:
+        receipt = await self.aio.append("a", Paid(1))
+        group = await self.aio.group("g")
+
+        async def shut_down() -> None:
+            await group.wait(receipt)
+            await worker.stop()
+            await worker.join()
+
+        tasks = asyncio.Queue()
+        worker = group.start(lambda _: tasks.put_nowait(asyncio.create_task(shut_down())))
+        await asyncio.wait_for(await tasks.get(), PATIENCE_SECONDS)
+        self.assertEqual((await group.info()).lag, 0)
+
+    async def test_a_missing_value_does_not_resume_a_group(self) -> None:
+        group = await self.aio.group("g")
+        await group.update(paused=True)
+        with self.assertRaisesRegex(Invalid, "True or False"):
+            await group.update(paused=None)
+        self.assertTrue((await group.info()).paused)

@@ -175,6 +175,8 @@ def _settings(options: Mapping[str, Any]) -> list[Word]:
         elif name in ("tries", "lanes"):
             words += (name.upper(), value)
         elif name == "paused":
+            if not isinstance(value, bool):
+                raise Invalid(f"paused must be True or False, not {value!r}")
             words += ("PAUSED", "YES" if value else "NO")
     return words
 

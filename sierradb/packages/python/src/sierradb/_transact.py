@@ -1,6 +1,7 @@
 """Runs a decision, and stores its events only if everything that it has read is unchanged."""
 
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from typing import Any
 
 from . import _limits as limits
 from . import _tracing as tracing
@@ -27,7 +28,20 @@ class Decision:
         self.events: list[Encoded] = []
         self.first_stream: str | None = None
         self.read_count = 0
+        self.unfinished_reads = 0
         self.is_over = False
+
+    def track(self, read: Awaitable[S]) -> Coroutine[Any, Any, S]:
+        """Counts a read until it ends, because one that is never awaited adds no condition."""
+
+        async def finish() -> S:
+            try:
+                return await read
+            finally:
+                self.unfinished_reads -= 1
+
+        self.unfinished_reads += 1
+        return finish()
 
     async def load(self, model: Model[S], stream: str) -> S:
         self._touch(stream)
@@ -133,6 +147,8 @@ async def transact(
         failure = None
         try:
             await client.runtime.invoke(decide, decision)
+            if decision.unfinished_reads:
+                raise Unfinished("`decide` has an unfinished read: await each tx.load and tx.query")
         except (Unfinished, Closed, DatabaseChanged, Unavailable):
             raise  # these are not the decision's answer, and a lookup would not help
         except Exception as error:

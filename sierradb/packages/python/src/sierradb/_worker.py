@@ -24,7 +24,8 @@ from ._runtime import Unfinished
 from ._tracing import handler_span
 from ._values import Word, check_seconds
 
-_current: ContextVar["Consumers | None"] = ContextVar("sierradb_worker", default=None)
+# Identifies one call of a handler. Tasks that the handler starts inherit it.
+_call: ContextVar[object] = ContextVar("sierradb_handler_call", default=None)
 
 
 class Consumers:
@@ -46,7 +47,8 @@ class Consumers:
         if type(concurrency) is not int or not 1 <= concurrency <= limits.CONCURRENCY_MAX:
             raise Invalid(f"concurrency must be 1 to {limits.CONCURRENCY_MAX}, not {concurrency!r}")
         self.group = group.name
-        self.handler = handler
+        self._handler = handler
+        self._running_calls: set[object] = set()
         self.handler_timeout = check_seconds("handler_timeout", handler_timeout)
         self.in_batches = in_batches
         self.is_stopping = False
@@ -62,11 +64,11 @@ class Consumers:
 
     async def stop(self) -> None:
         self.is_stopping = True
-        if _current.get() is not self:  # a handler cannot wait for itself
+        if _call.get() not in self._running_calls:  # a handler cannot wait for itself
             await self.join()
 
     async def join(self) -> None:
-        if _current.get() is self:
+        if _call.get() in self._running_calls:
             raise Invalid("a handler cannot wait for its own worker: call stop instead")
         while any(is_running() for is_running in self._tasks):
             await self.client.runtime.sleep(limits.TICK_SECONDS)
@@ -74,12 +76,19 @@ class Consumers:
         if self._error is not None:
             raise self._error
 
+    async def call_handler(self, argument: object) -> None:
+        _call.set(call := object())
+        self._running_calls.add(call)
+        try:
+            await self.client.runtime.invoke(self._handler, argument)
+        finally:
+            self._running_calls.remove(call)
+
     def check_running(self) -> None:
         if self.is_stopping:
             raise Closed("the worker is stopping")
 
     async def _supervise(self, work: Callable[[], Awaitable[None]]) -> None:
-        _current.set(self)
         try:
             await work()
         except Closed:
@@ -195,8 +204,7 @@ class _Consumer:
             try:
                 events = [decode_row(self._client.codec, row, delivery.number) for row in step]
                 with handler_span(worker.group, events):
-                    argument = events if worker.in_batches else events[0]
-                    await self._client.runtime.invoke(worker.handler, argument)
+                    await worker.call_handler(events if worker.in_batches else events[0])
             except Unfinished:
                 await self._end(delivery, "RELEASE", delivery.next)
                 raise

@@ -1,6 +1,6 @@
 """The API for asyncio. Its values and errors are those of `sierradb`."""
 
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
 from typing import Any, Self, Unpack
 
 from . import _load, _transact, _worker, _write
@@ -117,13 +117,13 @@ class Transaction:
     def __init__(self, decision: _transact.Decision) -> None:
         self._decision = decision
 
-    async def load(self, model: Model[S], stream: str) -> S:
+    def load(self, model: Model[S], stream: str) -> Coroutine[Any, Any, S]:
         """Returns the state of a stream, including what this transaction has appended to it."""
-        return await self._decision.load(model, stream)
+        return self._decision.track(self._decision.load(model, stream))
 
-    async def query(self, *filters: Filter, **match: Unpack[Match]) -> list[Event]:
+    def query(self, *filters: Filter, **match: Unpack[Match]) -> Coroutine[Any, Any, list[Event]]:
         """Returns the matching stored events of the store's key."""
-        return await self._decision.query(filters, match)
+        return self._decision.track(self._decision.query(filters, match))
 
     def require_none(self, *filters: Filter, **match: Unpack[Match]) -> None:
         """Makes the write fail with `Conflict` if a stored event of the store's key matches."""
