@@ -52,6 +52,34 @@ const EDITS: &[Edit] = &[
         old: "if found != self.database_id:",
         new: "if False:",
     },
+    Edit {
+        bug: NEW_ID,
+        package: Package::TypeScript,
+        file: "src/client.ts",
+        old: "failure = error;",
+        new: "failure = error; if (writeId) words[1] = String(Math.random());",
+    },
+    Edit {
+        bug: NO_CHECK,
+        package: Package::TypeScript,
+        file: "src/transact.ts",
+        old: "expected: this.#versions, ",
+        new: "",
+    },
+    Edit {
+        bug: EARLY_ACK,
+        package: Package::TypeScript,
+        file: "src/worker.ts",
+        old: "this.#next = sequence;",
+        new: "this.#next = sequence + 1;",
+    },
+    Edit {
+        bug: NO_DATABASE_ID,
+        package: Package::TypeScript,
+        file: "src/pool.ts",
+        old: "this.databaseId !== `${database_id}`",
+        new: "false",
+    },
 ];
 
 /// A mistake that any package could make, and the scenario that must catch it.
