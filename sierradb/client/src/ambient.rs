@@ -34,8 +34,17 @@ pub(crate) async fn within<T>(
     Ok(tokio::time::timeout(limit, work).await?)
 }
 
+pub(crate) async fn sleep(time: Duration) {
+    tokio::time::sleep(time).await;
+}
+
+/// Returns 32 hexadecimal digits that no other call returns.
+pub(crate) fn random_name() -> String {
+    Uuid::new_v4().simple().to_string()
+}
+
 /// Measures the time since it was started.
-#[derive(Debug)]
+#[derive(Debug, Clone, Copy)]
 pub(crate) struct Stopwatch(Instant);
 
 impl Stopwatch {
@@ -66,11 +75,19 @@ impl Attempts {
         Self { since: None, give_up_after, pause: FIRST_PAUSE }
     }
 
+    /// Creates a loop whose time limit includes its first attempt.
+    pub(crate) fn starting_now(give_up_after: Duration, first_pause: Duration) -> Self {
+        Self { since: Some(Instant::now()), give_up_after, pause: first_pause }
+    }
+
+    /// Returns the time until the limit.
+    pub(crate) fn left(&mut self) -> Duration {
+        self.give_up_after.saturating_sub(self.since.get_or_insert_with(Instant::now).elapsed())
+    }
+
     /// Sleeps before the next attempt, with exponential backoff and jitter. Returns false if the time limit has passed.
     pub(crate) async fn next(&mut self) -> bool {
-        let left = self
-            .give_up_after
-            .saturating_sub(self.since.get_or_insert_with(Instant::now).elapsed());
+        let left = self.left();
         if left.is_zero() {
             return false;
         }

@@ -1,4 +1,6 @@
-//! The synchronous client. Each call blocks until its reply arrives.
+//! The synchronous API. Each call blocks until its reply arrives.
+//!
+//! Start with [`Store`]. [`SierraClient`] has one method for each command:
 //!
 //! ```no_run
 //! use sierradb_client::EAppendOptions;
@@ -24,6 +26,7 @@ mod aggregates;
 mod filtered;
 mod groups;
 mod removal;
+mod store;
 
 use std::sync::Arc;
 
@@ -44,6 +47,7 @@ use crate::request::ScanStart;
 use crate::subscription::{SierraMessage, Subscription};
 
 pub use filtered::Events;
+pub use store::{Admin, Group, Reader, Store, Transaction, Worker};
 
 /// A blocking wrapper around [`crate::SierraClient`], with the same retries and guarantees.
 ///
@@ -69,10 +73,16 @@ pub struct Messages {
 
 /// A Tokio runtime that is safe to drop anywhere, even inside a task of another runtime.
 #[derive(Debug)]
-struct OwnRuntime(Option<Runtime>);
+pub(crate) struct OwnRuntime(Option<Runtime>);
 
 impl OwnRuntime {
-    fn block_on<T>(&self, call: impl Future<Output = T>) -> T {
+    fn start() -> Result<Arc<Self>, ClientError> {
+        // A dedicated worker thread keeps driving the connection between calls.
+        let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build();
+        Ok(Arc::new(Self(Some(runtime.map_err(redis::RedisError::from)?))))
+    }
+
+    pub(crate) fn block_on<T>(&self, call: impl Future<Output = T>) -> T {
         self.0.as_ref().expect("it is there until it is dropped").block_on(call)
     }
 }
@@ -101,9 +111,7 @@ impl SierraClient {
     ///
     /// Fails in the same cases as [`ClientOptions::connect`], or if the runtime cannot be started.
     pub fn connect_with(options: ClientOptions) -> Result<Self, ClientError> {
-        // A dedicated worker thread keeps driving the connection between calls.
-        let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build();
-        let runtime = Arc::new(OwnRuntime(Some(runtime.map_err(redis::RedisError::from)?)));
+        let runtime = OwnRuntime::start()?;
         let client = runtime.block_on(options.connect())?;
         Ok(Self { client, runtime })
     }
@@ -121,7 +129,7 @@ impl SierraClient {
         self.wait(self.client.run(command))
     }
 
-    /// Sends any request and returns its reply. See [`SierraAnyCommandExt::run_any`].
+    /// Sends any request and returns its reply. See `SierraAnyCommandExt::run_any`.
     ///
     /// # Errors
     ///
@@ -135,7 +143,7 @@ impl SierraClient {
         self.client.database_id()
     }
 
-    /// Appends an event to a stream. See [`SierraAsyncClientExt::eappend`].
+    /// Appends an event to a stream. See `SierraAsyncClientExt::eappend`.
     ///
     /// # Errors
     ///
@@ -150,7 +158,7 @@ impl SierraClient {
         self.wait(self.client.eappend(stream_id, event_name, options))
     }
 
-    /// Appends events to one or more streams atomically. See [`SierraAsyncClientExt::emappend`].
+    /// Appends events to one or more streams atomically. See `SierraAsyncClientExt::emappend`.
     ///
     /// # Errors
     ///
@@ -164,7 +172,7 @@ impl SierraClient {
         self.wait(self.client.emappend(partition_key, events))
     }
 
-    /// Returns the event with this id. See [`SierraAsyncClientExt::eget`].
+    /// Returns the event with this id. See `SierraAsyncClientExt::eget`.
     ///
     /// # Errors
     ///
@@ -173,7 +181,7 @@ impl SierraClient {
         self.wait(self.client.eget(event_id))
     }
 
-    /// Reads one page of a stream. See [`SierraAsyncClientExt::escan`].
+    /// Reads one page of a stream. See `SierraAsyncClientExt::escan`.
     ///
     /// # Errors
     ///
@@ -188,7 +196,7 @@ impl SierraClient {
         self.wait(self.client.escan(stream_id, start, end, count).execute())
     }
 
-    /// Reads one page of a partition. See [`SierraAsyncClientExt::epscan`].
+    /// Reads one page of a partition. See `SierraAsyncClientExt::epscan`.
     ///
     /// # Errors
     ///
@@ -203,7 +211,7 @@ impl SierraClient {
         self.wait(self.client.epscan(partition, start, end, count).execute())
     }
 
-    /// Reads all events of a stream from version `start`. See [`SierraAsyncClientExt::read_stream`].
+    /// Reads all events of a stream from version `start`. See `SierraAsyncClientExt::read_stream`.
     ///
     /// # Errors
     ///
@@ -213,7 +221,7 @@ impl SierraClient {
     }
 
     /// Reads the version, name and payload of all events of a stream from version `start`. See
-    /// [`SierraAnyCommandExt::load_stream`].
+    /// `SierraAnyCommandExt::load_stream`.
     ///
     /// # Errors
     ///
@@ -245,7 +253,7 @@ impl SierraClient {
         self.wait(request.execute())
     }
 
-    /// Returns a page of events from all partitions. See [`SierraAsyncClientExt::eall`].
+    /// Returns a page of events from all partitions. See `SierraAsyncClientExt::eall`.
     ///
     /// # Errors
     ///
@@ -255,7 +263,7 @@ impl SierraClient {
     }
 
     /// Returns a page of events from all partitions in a stable global order. See
-    /// [`SierraAnyCommandExt::eall_ordered`].
+    /// `SierraAnyCommandExt::eall_ordered`.
     ///
     /// # Errors
     ///
@@ -268,7 +276,7 @@ impl SierraClient {
         self.wait(self.client.eall_ordered(cursor, count))
     }
 
-    /// Returns a page of streams. See [`SierraAsyncClientExt::estreams`].
+    /// Returns a page of streams. See `SierraAsyncClientExt::estreams`.
     ///
     /// # Errors
     ///
@@ -282,7 +290,7 @@ impl SierraClient {
         self.wait(self.client.estreams(cursor, prefix, count))
     }
 
-    /// Returns a summary of a stream. See [`SierraAsyncClientExt::esinfo`].
+    /// Returns a summary of a stream. See `SierraAsyncClientExt::esinfo`.
     ///
     /// # Errors
     ///
@@ -295,7 +303,7 @@ impl SierraClient {
         self.wait(self.client.esinfo(stream_id, partition_key))
     }
 
-    /// Returns the last version of a stream. See [`SierraAsyncClientExt::esver`].
+    /// Returns the last version of a stream. See `SierraAsyncClientExt::esver`.
     ///
     /// # Errors
     ///
@@ -308,7 +316,7 @@ impl SierraClient {
         self.wait(self.client.esver(stream_id, partition_key))
     }
 
-    /// Returns the last sequence of a partition. See [`SierraAsyncClientExt::epseq`].
+    /// Returns the last sequence of a partition. See `SierraAsyncClientExt::epseq`.
     ///
     /// # Errors
     ///
@@ -320,7 +328,7 @@ impl SierraClient {
         self.wait(self.client.epseq(partition))
     }
 
-    /// Finds the first event of a stream at or after a time. See [`SierraAsyncClientExt::eseek`].
+    /// Finds the first event of a stream at or after a time. See `SierraAsyncClientExt::eseek`.
     ///
     /// # Errors
     ///
@@ -334,7 +342,7 @@ impl SierraClient {
         self.wait(self.client.eseek(stream_id, timestamp_ms, partition_key))
     }
 
-    /// Finds the first event of a partition at or after a time. See [`SierraAsyncClientExt::epseek`].
+    /// Finds the first event of a partition at or after a time. See `SierraAsyncClientExt::epseek`.
     ///
     /// # Errors
     ///
@@ -362,7 +370,7 @@ impl SierraClient {
         self.wait(call(&self.client))
     }
 
-    /// Checks that the server responds. See [`SierraAsyncClientExt::ping`].
+    /// Checks that the server responds. See `SierraAsyncClientExt::ping`.
     ///
     /// # Errors
     ///

@@ -14,6 +14,7 @@
 //!   succeeds or is rejected with `WRONGVER`, `DUPEVENT` or, except for `EWRITE`, `INVALIDARG`.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use redis::aio::MultiplexedConnection;
@@ -27,18 +28,19 @@ use uuid::Uuid;
 use crate::ambient::Attempts;
 use crate::any_command::SierraAnyCommandExt;
 use crate::commands::SierraAsyncClientExt;
+use crate::connection::{Connection, Liveness, Policy};
 use crate::convert;
 use crate::dial::Dialer;
 use crate::error::{ClientError, is_transient};
 use crate::identity::Identity;
-use crate::limits::{CONNECT_TIMEOUT, KEEPALIVE, RESPONSE_TIMEOUT, RETRY_FOR};
+use crate::limits::{CONNECT_TIMEOUT, KEEPALIVE, RETRY_FOR};
 use crate::repeat::{blocks_for, is_append, is_verdict, with_event_ids};
 use crate::subscription::SubscriptionManager;
 
-/// An async client for a single server or a cluster.
+/// An async client with one method for each command. Most applications should use [`Store`](crate::Store) instead.
 ///
 /// Cloning is cheap. All clones share one connection and pipeline their requests, so any number of tasks can use the
-/// client at once. Import [`SierraAsyncClientExt`] for the commands.
+/// client at once. Import `SierraAsyncClientExt` for the commands.
 ///
 /// If the connection breaks or the server is temporarily unavailable, the client retries the request on the same or the
 /// next node, for up to [`ClientOptions::retry_for`]. This is safe for appends: the client gives every event an id
@@ -49,9 +51,9 @@ use crate::subscription::SubscriptionManager;
 #[derive(Clone)]
 pub struct SierraClient {
     shared: Arc<Shared>,
-    /// An idle connection kept for blocking reads. A blocking read on the shared connection would delay all later
+    /// The idle connections kept for blocking reads. A blocking read on the shared connection would delay all later
     /// requests.
-    waiting: Arc<Mutex<Option<MultiplexedConnection>>>,
+    waiting: Arc<Mutex<Vec<Connection>>>,
 }
 
 struct Shared {
@@ -60,16 +62,11 @@ struct Shared {
     dialer: Option<Arc<Dialer>>,
     retry_for: Duration,
     identity: Identity,
-    link: Mutex<Link>,
-}
-
-/// The connection that all requests share.
-struct Link {
-    connection: Option<MultiplexedConnection>,
-    /// Incremented for each new connection, so that a late failure on an old connection does not close the current one.
-    number: u64,
-    /// The index of the node to try first.
-    node: usize,
+    policy: Policy,
+    /// The index of the node in use, which new connections try first.
+    current: AtomicUsize,
+    /// The connection that all requests share.
+    link: Mutex<Option<Connection>>,
 }
 
 /// Connection settings for a [`SierraClient`]: the nodes, the retry period and the expected database.
@@ -145,22 +142,8 @@ impl ClientOptions {
     /// Fails if a URL is invalid, no node accepts a connection within 5 seconds each, the login is rejected, or the
     /// database does not match [`ClientOptions::database_id`].
     pub async fn connect(self) -> Result<SierraClient, ClientError> {
-        let nodes = self.urls.iter().map(|url| node(url));
-        #[cfg(feature = "tls")]
-        let nodes = nodes.map(|node| self.tls.secure(node?));
-        let nodes = nodes.collect::<Result<_, _>>()?;
-        let link = Link { connection: None, number: 0, node: 0 };
-        let client = SierraClient {
-            shared: Arc::new(Shared {
-                nodes,
-                dialer: self.dialer,
-                retry_for: self.retry_for,
-                identity: Identity::new(self.database_id),
-                link: Mutex::new(link),
-            }),
-            waiting: Arc::default(),
-        };
         let mut attempts = Attempts::new(self.retry_for.min(CONNECT_TIMEOUT));
+        let client = self.build(Policy::default())?;
         loop {
             match client.connection().await {
                 Ok(_) => return Ok(client),
@@ -168,6 +151,26 @@ impl ClientOptions {
                 Err(error) => return Err(error),
             }
         }
+    }
+
+    /// Creates a client that has not connected yet.
+    pub(crate) fn build(self, policy: Policy) -> Result<SierraClient, ClientError> {
+        let nodes = self.urls.iter().map(|url| node(url));
+        #[cfg(feature = "tls")]
+        let nodes = nodes.map(|node| self.tls.secure(node?));
+        let nodes = nodes.collect::<Result<_, _>>()?;
+        Ok(SierraClient {
+            shared: Arc::new(Shared {
+                nodes,
+                dialer: self.dialer,
+                retry_for: self.retry_for,
+                identity: Identity::new(self.database_id, policy.version_min),
+                policy,
+                current: AtomicUsize::new(0),
+                link: Mutex::default(),
+            }),
+            waiting: Arc::default(),
+        })
     }
 }
 
@@ -242,32 +245,62 @@ impl SierraClient {
         &self,
         push: impl Fn(PushInfo) -> Result<(), std::convert::Infallible> + Clone + Send + Sync + 'static,
     ) -> Result<MultiplexedConnection, ClientError> {
-        let first = self.shared.link.lock().await.node;
-        self.open(first, || config().set_push_sender(push.clone())).await.map(|(_, it)| it)
+        self.open(|| self.shared.policy.config().set_push_sender(push.clone()))
+            .await
+            .map(|(_, it)| it)
     }
 
-    /// Returns the shared connection and its serial number (`Link::number`). Connects first if there is no connection.
-    async fn connection(&self) -> Result<(u64, MultiplexedConnection), ClientError> {
+    /// Returns the shared connection. Connects first if there is no usable one.
+    pub(crate) async fn connection(&self) -> Result<Connection, ClientError> {
         let mut link = self.shared.link.lock().await;
-        if let Some(connection) = &link.connection {
-            return Ok((link.number, connection.clone()));
+        link.take_if(|it| !self.is_usable(it));
+        match &*link {
+            Some(connection) => Ok(connection.clone()),
+            None => Ok(link.insert(self.open_watched().await?).clone()),
         }
-        let (node, connection) = self.open(link.node, config).await?;
-        link.number += 1;
-        link.node = node;
-        link.connection = Some(connection.clone());
-        Ok((link.number, connection))
     }
 
-    /// Connects to the first reachable node, starting at index `first`.
+    /// Returns a connection that no other request uses. Pass it to [`Self::keep`] once its reply has arrived.
+    pub(crate) async fn dedicated_connection(&self) -> Result<Connection, ClientError> {
+        while let Some(connection) = self.waiting.lock().await.pop() {
+            if self.is_usable(&connection) {
+                return Ok(connection);
+            }
+        }
+        self.open_watched().await
+    }
+
+    pub(crate) async fn keep(&self, connection: Connection) {
+        let mut idle = self.waiting.lock().await;
+        if idle.len() < self.shared.policy.idle_max {
+            idle.push(connection);
+        }
+    }
+
+    /// Closes the idle connections, and the shared one once its requests have finished.
+    pub(crate) async fn disconnect(&self) {
+        self.waiting.lock().await.clear();
+        self.shared.link.lock().await.take();
+    }
+
+    fn is_usable(&self, connection: &Connection) -> bool {
+        !connection.is_retired() && connection.node == self.shared.current.load(Ordering::Relaxed)
+    }
+
+    async fn open_watched(&self) -> Result<Connection, ClientError> {
+        let mut liveness = Liveness::default();
+        let (node, redis) = self.open(|| liveness.watch(self.shared.policy.config())).await?;
+        Ok(Connection::new(redis, node, liveness))
+    }
+
+    /// Connects to the first reachable node, starting with the one in use.
     async fn open(
         &self,
-        first: usize,
-        config: impl Fn() -> AsyncConnectionConfig,
+        mut config: impl FnMut() -> AsyncConnectionConfig,
     ) -> Result<(usize, MultiplexedConnection), ClientError> {
-        let nodes = &self.shared.nodes;
+        let (nodes, first) = (&self.shared.nodes, self.shared.current.load(Ordering::Relaxed));
         let in_turn = nodes.iter().enumerate().cycle().skip(first).take(nodes.len());
-        let (mut failed, mut foreign) = (None, None);
+        let (mut failed, mut foreign, mut old) = (None, None, None);
         for (number, node) in in_turn {
             let opened = async {
                 let mut it = match &self.shared.dialer {
@@ -282,59 +315,37 @@ impl SierraClient {
                 Err(error @ (ClientError::OtherDatabase { .. } | ClientError::NoDatabaseId)) => {
                     foreign = Some(error);
                 }
+                Err(error @ ClientError::Unsupported { .. }) => old = Some(error),
                 Err(error) if error.is_about_the_node() => failed = Some(error),
                 Err(error) => return Err(error),
             }
+            self.leave(number);
         }
-        Err(foreign.or(failed).expect("a client has at least one node"))
+        Err(foreign.or(failed).or(old).expect("a client has at least one node"))
     }
 
-    /// Drops the shared connection, so that the next request connects to the next node. Does nothing if connection
-    /// `number` has already been replaced.
-    async fn leave(&self, number: u64) {
-        let mut link = self.shared.link.lock().await;
-        if link.number == number {
-            link.connection = None;
-            link.node = (link.node + 1) % self.shared.nodes.len();
-        }
+    /// Makes later requests use the node after `failed`. Does nothing if the client has already left that node.
+    pub(crate) fn leave(&self, failed: usize) {
+        let next = |node| if node == failed { (node + 1) % self.shared.nodes.len() } else { node };
+        self.shared.current.update(Ordering::Relaxed, Ordering::Relaxed, next);
     }
 
     /// Sends a request once, without retries.
     pub(crate) async fn attempt(&self, command: &AnyCommand) -> Result<Value, ClientError> {
-        if let Some(wait) = blocks_for(command) {
-            return self.wait_for_events(command, wait).await;
-        }
-        let (number, mut connection) = self.connection().await?;
-        let reply = convert::run(&mut connection, command).await;
-        if let Err(error) = &reply
-            && error.is_about_the_node()
-        {
-            self.leave(number).await;
-        }
-        reply
-    }
-
-    /// Runs a blocking read on a dedicated connection.
-    async fn wait_for_events(
-        &self,
-        command: &AnyCommand,
-        wait: Duration,
-    ) -> Result<Value, ClientError> {
-        let kept = self.waiting.lock().await.take();
-        let number = self.shared.link.lock().await.number;
-        let mut connection = match kept {
-            Some(connection) => connection,
-            None => {
-                let first = self.shared.link.lock().await.node;
-                self.open(first, config).await?.1
-            }
+        let wait = blocks_for(command);
+        let mut connection = match wait {
+            Some(_) => self.dedicated_connection().await?,
+            None => self.connection().await?,
         };
-        connection.set_response_timeout(wait.saturating_add(RESPONSE_TIMEOUT));
-        let reply = convert::run(&mut connection, command).await;
+        let timeout = wait.unwrap_or_default().saturating_add(self.shared.policy.reply_timeout);
+        let reply = connection.send(&convert::pack(command), timeout).await;
         match &reply {
-            Ok(_) => *self.waiting.lock().await = Some(connection),
-            Err(error) if error.is_about_the_node() => self.leave(number).await,
-            Err(_) => {}
+            Ok(_) if wait.is_some() => self.keep(connection).await,
+            Err(error) if error.is_about_the_node() => {
+                connection.retire();
+                self.leave(connection.node);
+            }
+            _ => {}
         }
         reply
     }
@@ -400,12 +411,6 @@ impl ClientError {
             other => other.code() == Some(ErrorCode::ClusterDown),
         }
     }
-}
-
-fn config() -> AsyncConnectionConfig {
-    AsyncConnectionConfig::new()
-        .set_connection_timeout(Some(CONNECT_TIMEOUT))
-        .set_response_timeout(Some(RESPONSE_TIMEOUT))
 }
 
 #[cfg(test)]

@@ -11,11 +11,15 @@ pub(crate) async fn run(
     connection: &mut MultiplexedConnection,
     command: &AnyCommand,
 ) -> Result<Value, ClientError> {
+    reply(connection.send_packed_command(&pack(command)).await?)
+}
+
+pub(crate) fn pack(command: &AnyCommand) -> redis::Cmd {
     let mut packed = redis::Cmd::new();
     for word in command.to_args() {
         packed.arg(&*word);
     }
-    reply(connection.send_packed_command(&packed).await?)
+    packed
 }
 
 /// Converts a `redis` reply to a protocol `Value`, and an error reply to `Err`.

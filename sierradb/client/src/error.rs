@@ -78,6 +78,13 @@ pub enum ClientError {
         "cannot check the database id because the server does not report it; upgrade the server, or allow this user to run INFO"
     )]
     NoDatabaseId,
+    /// The server is too old for a [`Store`](crate::Store), which reports this as its own error.
+    #[doc(hidden)]
+    #[error(
+        "the server runs {found}, but this client needs SierraDB {needed} or later; check the address, or upgrade the server"
+    )]
+    #[non_exhaustive]
+    Unsupported { found: String, needed: &'static str },
 }
 
 impl ClientError {
@@ -101,6 +108,7 @@ impl ClientError {
             | Self::Ahead { .. }
             | Self::Trimmed { .. }
             | Self::OtherDatabase { .. }
+            | Self::Unsupported { .. }
             | Self::NoDatabaseId => false,
         }
     }
@@ -123,6 +131,7 @@ impl ClientError {
             | Self::Ahead { .. }
             | Self::Trimmed { .. }
             | Self::OtherDatabase { .. }
+            | Self::Unsupported { .. }
             | Self::NoDatabaseId => false,
         }
     }
@@ -149,6 +158,7 @@ impl ClientError {
             | Self::Ahead { .. }
             | Self::Trimmed { .. }
             | Self::OtherDatabase { .. }
+            | Self::Unsupported { .. }
             | Self::NoDatabaseId => None,
         }
     }

@@ -10,7 +10,7 @@ use crate::any_command::SierraAnyCommandExt;
 use crate::error::ClientError;
 use crate::read::block_ms;
 
-/// The definition of a consumer group. Pass it to [`egroup_create`](SierraAnyCommandExt::egroup_create), which
+/// The definition of a consumer group. Pass it to `egroup_create`, which
 /// validates it.
 ///
 /// ```
@@ -28,7 +28,7 @@ pub struct GroupDefinition {
     filter: Filter,
 }
 
-/// A request for the next batch of a consumer group. Pass it to [`egroup_read`](SierraAnyCommandExt::egroup_read).
+/// A request for the next batch of a consumer group. Pass it to `egroup_read`.
 #[derive(Debug, Clone)]
 pub struct GroupQuery {
     group: String,

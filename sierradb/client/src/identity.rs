@@ -7,8 +7,8 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use redis::aio::MultiplexedConnection;
 use sierradb_protocol::command::Hello;
-use sierradb_protocol::reply::HelloReply;
-use sierradb_protocol::{Command, ErrorCode};
+use sierradb_protocol::reply::{Fields, HelloReply};
+use sierradb_protocol::{Command, ErrorCode, Value};
 use uuid::Uuid;
 
 use crate::convert;
@@ -20,23 +20,28 @@ pub(crate) struct Identity {
     /// The database id that the application configured, or else the first database id that a server reported.
     expected: Mutex<Option<Uuid>>,
     is_given: bool,
+    version_min: Option<&'static str>,
 }
 
 impl Identity {
-    pub(crate) fn new(given: Option<Uuid>) -> Self {
-        Self { expected: Mutex::new(given), is_given: given.is_some() }
+    pub(crate) fn new(given: Option<Uuid>, version_min: Option<&'static str>) -> Self {
+        Self { expected: Mutex::new(given), is_given: given.is_some(), version_min }
     }
 
     pub(crate) fn get(&self) -> Option<Uuid> {
         *self.lock()
     }
 
-    /// Fails if `connection` leads to a different database, or if a configured id cannot be verified.
+    /// Fails if `connection` leads to a different database or too old a server, or if a configured id cannot be verified.
     pub(crate) async fn check(
         &self,
         connection: &mut MultiplexedConnection,
     ) -> Result<(), ClientError> {
-        let Some(found) = ask(connection).await? else {
+        let hello = convert::run(connection, &Command::Hello(Hello::default()).into()).await?;
+        if let Some(needed) = self.version_min {
+            check_version(&hello, needed)?;
+        }
+        let Some(found) = ask(connection, &hello).await? else {
             return if self.is_given { Err(ClientError::NoDatabaseId) } else { Ok(()) };
         };
         match *self.lock().get_or_insert(found) {
@@ -50,11 +55,26 @@ impl Identity {
     }
 }
 
+fn check_version(hello: &Value, needed: &'static str) -> Result<(), ClientError> {
+    let fields = Fields::of(hello)?;
+    let [server, version] =
+        ["server", "version"].map(|name| fields.get(name).and_then(Value::text).unwrap_or("?"));
+    let numbers = |text: &str| -> Vec<u64> {
+        text.split(['.', '-', '+']).map_while(|it| it.parse().ok()).collect()
+    };
+    if server == "sierradb" && numbers(version) >= numbers(needed) {
+        return Ok(());
+    }
+    Err(ClientError::Unsupported { found: format!("{server} {version}"), needed })
+}
+
 /// Returns the server's database id, or `None` if the server is too old to report it to this user.
-async fn ask(connection: &mut MultiplexedConnection) -> Result<Option<Uuid>, ClientError> {
-    let hello = convert::run(connection, &Command::Hello(Hello::default()).into()).await?;
-    let id = HelloReply::read_database_id(&hello)?;
-    if id.is_some() || HelloReply::read(&hello).is_err() {
+async fn ask(
+    connection: &mut MultiplexedConnection,
+    hello: &Value,
+) -> Result<Option<Uuid>, ClientError> {
+    let id = HelloReply::read_database_id(hello)?;
+    if id.is_some() || HelloReply::read(hello).is_err() {
         return Ok(id);
     }
     // Older servers report the database id only in `INFO`, which the user may lack permission to run.

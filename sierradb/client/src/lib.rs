@@ -1,60 +1,65 @@
 //! The Rust client for SierraDB, built on the [`redis`] crate and Tokio.
 //!
-//! [`SierraClient::connect`] connects to a server, and [`ClientOptions`] adds further cluster nodes and other settings.
-//! The commands are methods of extension traits, which you must import:
+//! [`Store`] appends and reads the events of an application, which are the variants of a serde enum. It needs SierraDB
+//! 0.7.0 or later. Its types are in the module [`store`], [`blocking::Store`] is its synchronous form, and
+//! [`testing::Server`] starts a server for tests.
 //!
-//! - [`SierraAsyncClientExt`] appends and reads events.
-//! - [`SierraOperatorExt`] inspects the server and the cluster.
-//! - [`SierraAnyCommandExt`] reads with filters or in one order, writes with conditions and tags, loads aggregates and
-//!   saves their snapshots, manages consumer groups, and erases and trims events. It also sends other
-//!   requests that [`Command`] has no variant for.
+//! ```no_run
+//! # #[cfg(feature = "json")] mod example {
+//! use serde::{Deserialize, Serialize};
+//! use sierradb_client::store::{BoxError, ExpectedVersion, Model, Store};
 //!
-//! [`SubscriptionManager`] subscribes to streams and partitions, [`SierraClient::run_worker`] processes the events of a
-//! consumer group, and [`blocking`] is the synchronous API. The Cargo feature `tls` enables `rediss://` URLs.
+//! #[derive(Serialize, Deserialize, PartialEq)]
+//! enum Bank {
+//!     Deposited { amount: i64 },
+//!     Withdrawn { amount: i64 },
+//! }
+//!
+//! const BALANCE: Model<i64, Bank> = Model::new(|| 0, |balance, event| match event {
+//!     Bank::Deposited { amount } => balance + amount,
+//!     Bank::Withdrawn { amount } => balance - amount,
+//! });
+//!
+//! async fn run() -> Result<(), BoxError> {
+//!     let store = Store::<Bank>::connect(["db1:9090", "db2:9090"]).await?;
+//!     store.append("account-ada", [Bank::Deposited { amount: 100 }], ExpectedVersion::Empty, None).await?;
+//!
+//!     store.transact(Some("request-41"), async |tx| -> Result<(), BoxError> {
+//!         if tx.load(&BALANCE, "account-ada").await? < 30 {
+//!             return Err("insufficient funds".into());
+//!         }
+//!         Ok(tx.append("account-ada", [Bank::Withdrawn { amount: 30 }])?)
+//!     }).await?;
+//!     Ok(())
+//! }
+//! # }
+//! ```
 //!
 //! # Retries and errors
 //!
-//! The client handles lost connections, server restarts and leader changes. It retries requests for up to
-//! [`ClientOptions::retry_for`] without storing an event twice, and it resumes subscriptions without gaps or
-//! duplicates. The application must handle any [`ClientError`] that remains:
+//! A store handles lost connections, server restarts and leader changes. It retries each request for up to
+//! [`store::Options::timeout`] without storing an event twice. [`store::Error`] says what to do about the errors that
+//! remain. Failures of handlers and snapshots are logged with [`tracing`].
 //!
-//! | Error | What to do |
+//! # Cargo features
+//!
+//! | Feature | Effect |
 //! |---|---|
-//! | [`ErrorCode::WrongVer`] | An expected version or a condition does not hold. Read again and repeat the decision. |
-//! | [`ClientError::is_outcome_unknown`] | The append may be stored. Retry with the same event ids or write id, or read to find out. |
-//! | [`ClientError::is_retryable`] | The same call may succeed later. |
-//! | [`ClientError::OtherDatabase`] | The database was restored or replaced. Rebuild any state derived from its events. |
-//! | Any other | Fix the request, or ask an operator to check the server. |
+//! | `json` (default) | JSON payloads and snapshots, metadata and trace contexts. Without it, a store needs a [`store::Codec`]. |
+//! | `tls` | `rediss://` addresses. It needs a C compiler. |
 //!
-//! # Example
+//! # Single commands
 //!
-//! ```no_run
-//! use sierradb_client::{ClientError, EAppendOptions, SierraAsyncClientExt, SierraClient};
-//! use uuid::Uuid;
-//!
-//! # async fn example() -> Result<(), ClientError> {
-//! let client = SierraClient::connect("redis://localhost:9090").await?;
-//! let options = EAppendOptions::new().event_id(Uuid::new_v4()).payload(br#"{"name":"john"}"#);
-//! let appended = client.eappend("user-123", "UserCreated", options).await?;
-//! assert_eq!(appended.stream_version, 0);
-//!
-//! let batch = client.escan("user-123", "-", None, Some(50)).execute().await?;
-//! assert!(!batch.has_more);
-//!
-//! let mut manager = client.subscription_manager().await?;
-//! let mut subscription = manager.subscribe_to_stream_from_version("user-123", 0).await?;
-//! while let Some(message) = subscription.next_message().await? {
-//!     println!("{message:?}");
-//! }
-//! # Ok(())
-//! # }
-//! ```
+//! [`SierraClient`] also works with older servers, and has [subscriptions](SubscriptionManager). Its commands are the
+//! methods of the traits `SierraAsyncClientExt`, `SierraAnyCommandExt` and `SierraOperatorExt`, which are supported but
+//! not listed here. Most other types on this page are their arguments and replies.
 
 mod ambient;
 mod any_command;
 pub mod blocking;
 mod client;
 mod commands;
+mod connection;
 mod convert;
 mod dial;
 mod error;
@@ -71,7 +76,9 @@ mod repeat;
 mod request;
 mod routes;
 mod snapshot;
+pub mod store;
 mod subscription;
+pub mod testing;
 #[cfg(feature = "tls")]
 mod tls;
 mod worker;
@@ -108,6 +115,8 @@ pub use sierradb_protocol::{
     Selector, StreamId, Value,
 };
 pub use snapshot::{LastEvent, Loaded};
+#[doc(inline)]
+pub use store::Store;
 pub use subscription::{SierraMessage, Subscription, SubscriptionManager};
 pub use worker::GroupEvent;
 pub use write::EWriteRequest;

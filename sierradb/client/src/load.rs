@@ -1,4 +1,4 @@
-//! The events that [`load_stream`](crate::SierraAnyCommandExt::load_stream) returns.
+//! The events that `load_stream` returns.
 
 use bytes::Bytes;
 use sierradb_protocol::reply::{EventRow, ReplyError};

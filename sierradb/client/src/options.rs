@@ -30,14 +30,14 @@ impl EventParts {
     }
 }
 
-/// The optional arguments of [`eappend`](crate::SierraAsyncClientExt::eappend).
+/// The optional arguments of `eappend`.
 #[derive(Debug, Clone, Default)]
 pub struct EAppendOptions {
     partition_key: Option<Uuid>,
     parts: EventParts,
 }
 
-/// One event of a transaction for [`emappend`](crate::SierraAsyncClientExt::emappend).
+/// One event of a transaction for `emappend`.
 #[derive(Debug, Clone)]
 pub struct EMAppendEvent {
     stream_id: String,

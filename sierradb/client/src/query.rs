@@ -14,7 +14,7 @@ use crate::error::ClientError;
 use crate::read::{block_ms, check_not_ahead, partition_positions};
 
 /// A read of the events that have one partition key (`EREAD KEY`). Pass it to
-/// [`eread_key`](SierraAnyCommandExt::eread_key) or [`read_key`](SierraAnyCommandExt::read_key).
+/// `eread_key` or `read_key`.
 #[derive(Debug, Clone)]
 pub struct KeyQuery {
     key: KeyArgument,
@@ -23,7 +23,7 @@ pub struct KeyQuery {
 }
 
 /// A filtered read of partitions (`EREAD PARTITIONS`). Pass it to
-/// [`eread_filtered`](SierraAnyCommandExt::eread_filtered).
+/// `eread_filtered`.
 #[derive(Debug, Clone)]
 pub struct PartitionQuery {
     partitions: PartitionSet,
@@ -31,7 +31,7 @@ pub struct PartitionQuery {
     options: Options,
 }
 
-/// A filtered read of all partitions (`EALL`). Pass it to [`eall_filtered`](SierraAnyCommandExt::eall_filtered).
+/// A filtered read of all partitions (`EALL`). Pass it to `eall_filtered`.
 #[derive(Debug, Clone)]
 pub struct AllQuery {
     cursor: Cursor,
@@ -171,7 +171,7 @@ impl AllQuery {
     }
 
     /// Requests the events of all partitions in a single total order, as
-    /// [`eall_ordered`](SierraAnyCommandExt::eall_ordered) does.
+    /// `eall_ordered` does.
     #[must_use]
     pub fn ordered(self) -> Self {
         Self { is_ordered: true, ..self }

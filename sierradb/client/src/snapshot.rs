@@ -18,8 +18,9 @@ use crate::error::ClientError;
 use crate::load::LoadedEvent;
 use crate::options::EAppendOptions;
 
-const EVENT_NAME: &str = "Snapshot";
-const FIELDS: FieldList = LoadedEvent::FIELDS.with(EventField::EventId);
+pub(crate) const EVENT_NAME: &str = "Snapshot";
+pub(crate) const STREAM_PREFIX: &str = "snapshot-";
+pub(crate) const FIELDS: FieldList = LoadedEvent::FIELDS.with(EventField::EventId);
 
 /// Identifies the last event that the state of an aggregate includes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -36,7 +37,7 @@ impl From<Appended> for LastEvent {
     }
 }
 
-/// The data from which an application rebuilds an aggregate. [`load`](SierraAnyCommandExt::load) returns it.
+/// The data from which an application rebuilds an aggregate. `load` returns it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Loaded {
@@ -67,7 +68,7 @@ pub(crate) async fn save<C: SierraAnyCommandExt + ?Sized>(
     let version = client.esver(&snapshots, None).await?;
     let options = EAppendOptions::new()
         .expected_version(version.map_or(ExpectedVersion::Empty, ExpectedVersion::Exact))
-        .metadata(format!("{} {} {schema}", last.stream_version, last.event_id))
+        .metadata(snapshot_metadata(last, schema))
         .payload(state);
     match client.eappend(&snapshots, EVENT_NAME, options).await {
         Ok(_) => Ok(true),
@@ -113,12 +114,16 @@ pub(crate) async fn load<C: SierraAnyCommandExt + ?Sized>(
     Ok(tail.into_loaded(None, 0))
 }
 
-fn snapshot_stream(stream_id: &str) -> String {
-    format!("snapshot-{stream_id}")
+pub(crate) fn snapshot_metadata(last: LastEvent, schema: &str) -> String {
+    format!("{} {} {schema}", last.stream_version, last.event_id)
+}
+
+pub(crate) fn snapshot_stream(stream_id: &str) -> String {
+    format!("{STREAM_PREFIX}{stream_id}")
 }
 
 /// If `event` is a snapshot with this schema, returns the last event that the snapshot covers and the saved state.
-fn read_snapshot(event: Event, schema: &str) -> Option<(LastEvent, Bytes)> {
+pub(crate) fn read_snapshot(event: Event, schema: &str) -> Option<(LastEvent, Bytes)> {
     let (version, rest) = str::from_utf8(&event.metadata).ok()?.split_once(' ')?;
     let (id, its_schema) = rest.split_once(' ')?;
     let last = LastEvent { stream_version: version.parse().ok()?, event_id: id.parse().ok()? };
@@ -164,7 +169,7 @@ impl<C: SierraAnyCommandExt + ?Sized> Tail<'_, C> {
     }
 }
 
-fn with_ids(page: RowBatch) -> Result<Vec<(LastEvent, LoadedEvent)>, ReplyError> {
+pub(crate) fn with_ids(page: RowBatch) -> Result<Vec<(LastEvent, LoadedEvent)>, ReplyError> {
     let events = page.rows.into_iter().map(|row| {
         let event_id = row.event_id.ok_or(ReplyError::Missing { name: "event_id" })?;
         let event = LoadedEvent::from_row(row)?;

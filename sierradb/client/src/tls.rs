@@ -9,8 +9,8 @@ use crate::error::ClientError;
 /// The trusted CAs and the client certificate. The defaults are the system's CAs and no client certificate.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Certificates {
-    authorities: Option<Vec<u8>>,
-    own: Option<ClientTlsConfig>,
+    pub(crate) authorities: Option<Vec<u8>>,
+    pub(crate) own: Option<ClientTlsConfig>,
 }
 
 impl ClientOptions {
@@ -34,6 +34,10 @@ impl ClientOptions {
 }
 
 impl Certificates {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.authorities.is_none() && self.own.is_none()
+    }
+
     /// Applies these certificates to `node`. Fails if any are set but the URL does not use TLS.
     #[expect(
         deprecated,
@@ -48,7 +52,7 @@ impl Certificates {
             // only means that another thread installed a provider first.
             drop(ring::default_provider().install_default());
         }
-        if self.authorities.is_none() && self.own.is_none() {
+        if self.is_empty() {
             return Ok(node);
         }
         let certificates =

@@ -9,7 +9,7 @@ use crate::options::EWriteEvent;
 use crate::query::KeyArgument;
 
 /// Events that are stored together, and only if all conditions hold. Pass it to
-/// [`ewrite`](crate::SierraAnyCommandExt::ewrite), which validates it.
+/// `ewrite`, which validates it.
 ///
 /// A condition sees only the events that have the partition key of the write.
 ///

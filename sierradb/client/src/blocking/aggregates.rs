@@ -9,7 +9,7 @@ use crate::snapshot::{LastEvent, Loaded};
 use crate::write::EWriteRequest;
 
 impl SierraClient {
-    /// Stores events atomically if all conditions hold. See [`SierraAnyCommandExt::ewrite`].
+    /// Stores events atomically if all conditions hold. See `SierraAnyCommandExt::ewrite`.
     ///
     /// # Errors
     ///
@@ -19,7 +19,7 @@ impl SierraClient {
         self.wait(self.client.ewrite(write))
     }
 
-    /// Saves the state of an aggregate. See [`SierraAnyCommandExt::save_snapshot`].
+    /// Saves the state of an aggregate. See `SierraAnyCommandExt::save_snapshot`.
     ///
     /// # Errors
     ///
@@ -34,7 +34,7 @@ impl SierraClient {
         self.wait(self.client.save_snapshot(stream_id, schema, last, state))
     }
 
-    /// Returns the newest snapshot of a stream and the events after it. See [`SierraAnyCommandExt::load`].
+    /// Returns the newest snapshot of a stream and the events after it. See `SierraAnyCommandExt::load`.
     ///
     /// # Errors
     ///

@@ -16,7 +16,7 @@ use crate::query::{AllQuery, KeyEvents, KeyQuery, PartitionQuery};
 pub struct Events(Messages);
 
 impl SierraClient {
-    /// Returns a page of the matching events of all partitions. See [`SierraAnyCommandExt::eall_filtered`].
+    /// Returns a page of the matching events of all partitions. See `SierraAnyCommandExt::eall_filtered`.
     ///
     /// # Errors
     ///
@@ -25,7 +25,7 @@ impl SierraClient {
         self.wait(self.client.eall_filtered(query))
     }
 
-    /// Returns a page of the matching events of some partitions. See [`SierraAnyCommandExt::eread_filtered`].
+    /// Returns a page of the matching events of some partitions. See `SierraAnyCommandExt::eread_filtered`.
     ///
     /// # Errors
     ///
@@ -34,7 +34,7 @@ impl SierraClient {
         self.wait(self.client.eread_filtered(query))
     }
 
-    /// Returns a page of the matching events of one partition key. See [`SierraAnyCommandExt::eread_key`].
+    /// Returns a page of the matching events of one partition key. See `SierraAnyCommandExt::eread_key`.
     ///
     /// # Errors
     ///
@@ -43,7 +43,7 @@ impl SierraClient {
         self.wait(self.client.eread_key(query))
     }
 
-    /// Reads all matching events of one partition key. See [`SierraAnyCommandExt::read_key`].
+    /// Reads all matching events of one partition key. See `SierraAnyCommandExt::read_key`.
     ///
     /// # Errors
     ///
@@ -52,7 +52,7 @@ impl SierraClient {
         self.wait(self.client.read_key(query))
     }
 
-    /// Returns the event with this id and its tags. See [`SierraAnyCommandExt::eget_tagged`].
+    /// Returns the event with this id and its tags. See `SierraAnyCommandExt::eget_tagged`.
     ///
     /// # Errors
     ///

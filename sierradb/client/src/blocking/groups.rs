@@ -11,7 +11,7 @@ use crate::error::ClientError;
 use crate::group::{GroupDefinition, GroupQuery};
 
 impl SierraClient {
-    /// Creates a consumer group. See [`SierraAnyCommandExt::egroup_create`].
+    /// Creates a consumer group. See `SierraAnyCommandExt::egroup_create`.
     ///
     /// # Errors
     ///
@@ -20,7 +20,7 @@ impl SierraClient {
         self.wait(self.client.egroup_create(definition))
     }
 
-    /// Deletes a group with its positions and parked streams. See [`SierraAnyCommandExt::egroup_delete`].
+    /// Deletes a group with its positions and parked streams. See `SierraAnyCommandExt::egroup_delete`.
     ///
     /// # Errors
     ///
@@ -29,7 +29,7 @@ impl SierraClient {
         self.wait(self.client.egroup_delete(group))
     }
 
-    /// Returns the sorted names of the groups that the user may read. See [`SierraAnyCommandExt::egroup_list`].
+    /// Returns the sorted names of the groups that the user may read. See `SierraAnyCommandExt::egroup_list`.
     ///
     /// # Errors
     ///
@@ -38,7 +38,7 @@ impl SierraClient {
         self.wait(self.client.egroup_list())
     }
 
-    /// Returns the definition of a group and its progress in each partition. See [`SierraAnyCommandExt::egroup_info`].
+    /// Returns the definition of a group and its progress in each partition. See `SierraAnyCommandExt::egroup_info`.
     ///
     /// # Errors
     ///
@@ -47,7 +47,7 @@ impl SierraClient {
         self.wait(self.client.egroup_info(group))
     }
 
-    /// Fetches and leases the next batch of events for a consumer group. See [`SierraAnyCommandExt::egroup_read`].
+    /// Fetches and leases the next batch of events for a consumer group. See `SierraAnyCommandExt::egroup_read`.
     ///
     /// # Errors
     ///
@@ -56,7 +56,7 @@ impl SierraClient {
         self.wait(self.client.egroup_read(query))
     }
 
-    /// Marks the events of a batch before the sequence `next` as done. See [`SierraAnyCommandExt::egroup_ack`].
+    /// Marks the events of a batch before the sequence `next` as done. See `SierraAnyCommandExt::egroup_ack`.
     ///
     /// # Errors
     ///
@@ -71,7 +71,7 @@ impl SierraClient {
     }
 
     /// Acknowledges the events before `next`, and releases the rest of the batch for redelivery. See
-    /// [`SierraAnyCommandExt::egroup_release`].
+    /// `SierraAnyCommandExt::egroup_release`.
     ///
     /// # Errors
     ///
@@ -86,7 +86,7 @@ impl SierraClient {
     }
 
     /// Parks the stream that contains the event at `sequence`, and ends the batch. The group delivers no events from a
-    /// parked stream until `EGROUP RETRY`. See [`SierraAnyCommandExt::egroup_park`].
+    /// parked stream until `EGROUP RETRY`. See `SierraAnyCommandExt::egroup_park`.
     ///
     /// # Errors
     ///
@@ -102,7 +102,7 @@ impl SierraClient {
     }
 
     /// Returns up to 10,000 streams whose delivery the consumer group has suspended after a failure, sorted by
-    /// partition and stream id. See [`SierraAnyCommandExt::egroup_parked`].
+    /// partition and stream id. See `SierraAnyCommandExt::egroup_parked`.
     ///
     /// # Errors
     ///
@@ -111,7 +111,7 @@ impl SierraClient {
         self.wait(self.client.egroup_parked(group))
     }
 
-    /// Resumes delivery for all parked streams of a consumer group. See [`SierraAnyCommandExt::egroup_retry`].
+    /// Resumes delivery for all parked streams of a consumer group. See `SierraAnyCommandExt::egroup_retry`.
     ///
     /// # Errors
     ///
@@ -120,7 +120,7 @@ impl SierraClient {
         self.wait(self.client.egroup_retry(group))
     }
 
-    /// Resumes delivery for one parked stream of a consumer group. See [`SierraAnyCommandExt::egroup_retry_stream`].
+    /// Resumes delivery for one parked stream of a consumer group. See `SierraAnyCommandExt::egroup_retry_stream`.
     ///
     /// # Errors
     ///
@@ -135,7 +135,7 @@ impl SierraClient {
         self.wait(self.client.egroup_retry_stream(group, partition, stream_id, from_version))
     }
 
-    /// Waits until a consumer group has processed an event. See [`SierraAnyCommandExt::egroup_wait`].
+    /// Waits until a consumer group has processed an event. See `SierraAnyCommandExt::egroup_wait`.
     ///
     /// # Errors
     ///

@@ -8,7 +8,7 @@ use crate::any_command::SierraAnyCommandExt;
 use crate::error::ClientError;
 
 impl SierraClient {
-    /// Permanently erases the content of events. See [`SierraAnyCommandExt::eerase`].
+    /// Permanently erases the content of events. See `SierraAnyCommandExt::eerase`.
     ///
     /// # Errors
     ///
@@ -18,7 +18,7 @@ impl SierraClient {
     }
 
     /// Returns a page of the events tagged with `tag`, including trimmed events. See
-    /// [`SierraAnyCommandExt::eerasure_find`].
+    /// `SierraAnyCommandExt::eerasure_find`.
     ///
     /// # Errors
     ///
@@ -27,7 +27,7 @@ impl SierraClient {
         self.wait(self.client.eerasure_find(tag, cursor))
     }
 
-    /// Returns a page of the erasure history. See [`SierraAnyCommandExt::eerasure_list`].
+    /// Returns a page of the erasure history. See `SierraAnyCommandExt::eerasure_list`.
     ///
     /// # Errors
     ///
@@ -37,7 +37,7 @@ impl SierraClient {
     }
 
     /// Trims a stream or undoes a trim, and returns the stream's first untrimmed version. See
-    /// [`SierraAnyCommandExt::etrim`].
+    /// `SierraAnyCommandExt::etrim`.
     ///
     /// # Errors
     ///
@@ -46,7 +46,7 @@ impl SierraClient {
         self.wait(self.client.etrim(request))
     }
 
-    /// Creates or replaces the retention rule for a prefix. See [`SierraAnyCommandExt::eretain_set`].
+    /// Creates or replaces the retention rule for a prefix. See `SierraAnyCommandExt::eretain_set`.
     ///
     /// # Errors
     ///
@@ -56,7 +56,7 @@ impl SierraClient {
     }
 
     /// Counts the events that a retention rule would trim, without saving the rule. See
-    /// [`SierraAnyCommandExt::eretain_dry_run`].
+    /// `SierraAnyCommandExt::eretain_dry_run`.
     ///
     /// # Errors
     ///
@@ -65,7 +65,7 @@ impl SierraClient {
         self.wait(self.client.eretain_dry_run(rule))
     }
 
-    /// Returns the retention rules, sorted by prefix. See [`SierraAnyCommandExt::eretain_list`].
+    /// Returns the retention rules, sorted by prefix. See `SierraAnyCommandExt::eretain_list`.
     ///
     /// # Errors
     ///
@@ -74,7 +74,7 @@ impl SierraClient {
         self.wait(self.client.eretain_list())
     }
 
-    /// Deletes a retention rule. See [`SierraAnyCommandExt::eretain_delete`].
+    /// Deletes a retention rule. See `SierraAnyCommandExt::eretain_delete`.
     ///
     /// # Errors
     ///
@@ -84,7 +84,7 @@ impl SierraClient {
     }
 
     /// Deletes a retention rule, and undoes any trims of its streams that are still reversible. See
-    /// [`SierraAnyCommandExt::eretain_undo`].
+    /// `SierraAnyCommandExt::eretain_undo`.
     ///
     /// # Errors
     ///

@@ -1,0 +1,301 @@
+//! The blocking forms of a store and its handles.
+#![expect(
+    clippy::missing_errors_doc,
+    reason = "each method links to its async form, which has the same errors"
+)]
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use sierradb_protocol::Value;
+use sierradb_protocol::reply::{GroupInfo, ParkedStream};
+use uuid::Uuid;
+
+use super::OwnRuntime;
+use crate::store::transact::{Outcome, Transacting};
+use crate::store::worker::on_thread;
+use crate::store::{
+    self, Codec, Error, Event, ExpectedVersion, Filter, GroupOptions, GroupUpdate, HandlerError,
+    Loaded, Model, NewEvent, Options, ReadAllOptions, ReadOptions, Receipt, Start, WorkerOptions,
+};
+
+/// The blocking form of [`store::Store`], with the same guarantees and errors. Several threads can use it at once.
+///
+/// # Panics
+///
+/// Methods that block panic if they are called from async code on a Tokio runtime.
+#[derive(Debug)]
+pub struct Store<E> {
+    inner: store::Store<E>,
+    runtime: Arc<OwnRuntime>,
+}
+
+impl<E> Store<E> {
+    /// Connects with the default options and JSON. See [`store::Store::connect`].
+    #[cfg(feature = "json")]
+    pub fn connect(addresses: impl IntoIterator<Item: AsRef<str>>) -> Result<Self, Error>
+    where
+        E: serde::Serialize + serde::de::DeserializeOwned,
+    {
+        Self::connect_with(Options::new(addresses), store::Json)
+    }
+
+    /// Connects, and starts a thread that drives the connections. See [`store::Store::connect_with`].
+    pub fn connect_with(options: Options, codec: impl Codec<E> + 'static) -> Result<Self, Error> {
+        let runtime = OwnRuntime::start().map_err(Error::before_sending)?;
+        Ok(Self { inner: runtime.block_on(store::Store::connect_with(options, codec))?, runtime })
+    }
+
+    /// Returns the id of the database. See [`store::Store::database_id`].
+    pub fn database_id(&self) -> Uuid {
+        self.inner.database_id()
+    }
+
+    /// Returns a store that sends this key. See [`store::Store::keyed`].
+    #[must_use]
+    pub fn keyed(&self, name: &str) -> Self {
+        Self { inner: self.inner.keyed(name), runtime: Arc::clone(&self.runtime) }
+    }
+
+    /// Stores events in one stream. See [`store::Store::append`].
+    pub fn append(
+        &self,
+        stream: &str,
+        events: impl IntoIterator<Item: Into<NewEvent<E>>>,
+        expect: ExpectedVersion,
+        id: Option<&str>,
+    ) -> Result<Receipt, Error>
+    where
+        E: PartialEq,
+    {
+        self.runtime.block_on(self.inner.append(stream, events, expect, id))
+    }
+
+    /// Loads, decides and writes. `decide` must have no side effects. See [`store::Store::transact`].
+    pub fn transact<X: From<Error>>(
+        &self,
+        id: Option<&str>,
+        mut decide: impl FnMut(&Transaction<E>) -> Result<(), X>,
+    ) -> Result<Receipt, X> {
+        let mut call = Transacting::new(&self.inner.scope, id)?;
+        loop {
+            let decided = decide(&Transaction {
+                inner: call.begin(&self.inner),
+                runtime: Arc::clone(&self.runtime),
+            });
+            match self.runtime.block_on(call.finish(decided.is_ok()))? {
+                Outcome::Stored(receipt) => return Ok(receipt),
+                Outcome::NothingStored(receipt) => return decided.map(|()| receipt),
+                Outcome::RunAgain => {}
+            }
+        }
+    }
+
+    /// Finds the receipt of a write. See [`store::Store::written`].
+    pub fn written(&self, id: &str, stream: Option<&str>) -> Result<Option<Receipt>, Error> {
+        self.runtime.block_on(self.inner.written(id, stream))
+    }
+
+    /// Computes the state of a stream. See [`store::Store::load`].
+    pub fn load<S>(&self, model: &Model<S, E>, stream: &str) -> Result<Loaded<S>, Error> {
+        self.runtime.block_on(self.inner.load(model, stream))
+    }
+
+    /// Reads the events of a stream. See [`store::Store::read`].
+    pub fn read(&self, stream: &str, options: ReadOptions) -> Reader<E> {
+        Reader { inner: self.inner.read(stream, options), runtime: Arc::clone(&self.runtime) }
+    }
+
+    /// Reads the events of all streams in one order. See [`store::Store::read_all`].
+    pub fn read_all(&self, options: ReadAllOptions) -> Reader<E> {
+        Reader { inner: self.inner.read_all(options), runtime: Arc::clone(&self.runtime) }
+    }
+
+    /// Creates or opens a consumer group. See [`store::Store::group`].
+    pub fn group(&self, name: &str, options: GroupOptions) -> Result<Group<E>, Error> {
+        Ok(Group {
+            inner: self.runtime.block_on(self.inner.group(name, options))?,
+            runtime: Arc::clone(&self.runtime),
+        })
+    }
+
+    /// Returns the commands for erasure, retention and the cluster. See [`store::Store::admin`].
+    pub fn admin(&self) -> Admin {
+        Admin { inner: self.inner.admin(), runtime: Arc::clone(&self.runtime) }
+    }
+
+    /// Sends any other command once. See [`store::Store::call`].
+    pub fn call(&self, words: impl IntoIterator<Item: AsRef<[u8]>>) -> Result<Value, Error> {
+        self.runtime.block_on(self.inner.call(words))
+    }
+
+    /// Stops the workers and closes the connections. See [`store::Store::close`].
+    pub fn close(&self) -> Result<(), Error> {
+        self.runtime.block_on(self.inner.close())
+    }
+}
+
+impl<E> Clone for Store<E> {
+    fn clone(&self) -> Self {
+        Self { inner: self.inner.clone(), runtime: Arc::clone(&self.runtime) }
+    }
+}
+
+/// The blocking form of [`store::Transaction`].
+#[derive(Debug)]
+pub struct Transaction<E> {
+    inner: store::Transaction<E>,
+    runtime: Arc<OwnRuntime>,
+}
+
+impl<E> Transaction<E> {
+    /// Returns the state of a stream. See [`store::Transaction::load`].
+    pub fn load<S>(&self, model: &Model<S, E>, stream: &str) -> Result<S, Error> {
+        self.runtime.block_on(self.inner.load(model, stream))
+    }
+
+    /// Returns the key's matching events. See [`store::Transaction::query`].
+    pub fn query(&self, filter: impl Into<Filter>) -> Result<Vec<Event<E>>, Error> {
+        self.runtime.block_on(self.inner.query(filter))
+    }
+
+    /// Requires that no event of the key matches. See [`store::Transaction::require_none`].
+    pub fn require_none(&self, filter: impl Into<Filter>) -> Result<(), Error> {
+        self.inner.require_none(filter)
+    }
+
+    /// Adds events to the write. See [`store::Transaction::append`].
+    pub fn append(
+        &self,
+        stream: &str,
+        events: impl IntoIterator<Item: Into<NewEvent<E>>>,
+    ) -> Result<(), Error> {
+        self.inner.append(stream, events)
+    }
+}
+
+/// The blocking form of [`store::Reader`].
+///
+/// An error does not end the iterator: the next call tries again. So a loop that ignores errors may never end.
+#[must_use = "a reader sends nothing until it is asked for events"]
+#[derive(Debug)]
+pub struct Reader<E> {
+    inner: store::Reader<E>,
+    runtime: Arc<OwnRuntime>,
+}
+
+impl<E> Reader<E> {
+    /// Returns one or more events, or `None` at the end. See [`store::Reader::next_page`].
+    pub fn next_page(&mut self) -> Result<Option<Vec<Event<E>>>, Error> {
+        self.runtime.block_on(self.inner.next_page())
+    }
+}
+
+impl<E> Iterator for Reader<E> {
+    type Item = Result<Event<E>, Error>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        self.runtime.block_on(self.inner.next()).transpose()
+    }
+}
+
+/// The blocking form of [`store::Group`]. Handlers run on other threads, and can use the store.
+#[derive(Debug)]
+pub struct Group<E> {
+    inner: store::Group<E>,
+    runtime: Arc<OwnRuntime>,
+}
+
+impl<E> Group<E> {
+    /// Starts a worker that passes single events. See [`store::Group::start`].
+    pub fn start(
+        &self,
+        options: WorkerOptions,
+        handler: impl Fn(Event<E>) -> Result<(), HandlerError> + Send + Sync + 'static,
+    ) -> Result<Worker, Error>
+    where
+        E: Send + 'static,
+    {
+        Ok(Worker {
+            inner: self.inner.start(options, on_thread(handler))?,
+            runtime: Arc::clone(&self.runtime),
+        })
+    }
+
+    /// Starts a worker that passes lists of events. See [`store::Group::start_batches`].
+    pub fn start_batches(
+        &self,
+        options: WorkerOptions,
+        handler: impl Fn(Vec<Event<E>>) -> Result<(), HandlerError> + Send + Sync + 'static,
+    ) -> Result<Worker, Error>
+    where
+        E: Send + 'static,
+    {
+        Ok(Worker {
+            inner: self.inner.start_batches(options, on_thread(handler))?,
+            runtime: Arc::clone(&self.runtime),
+        })
+    }
+
+    /// Waits until the group has handled a write. See [`store::Group::wait`].
+    pub fn wait(&self, receipt: &Receipt, timeout: Duration) -> Result<(), Error> {
+        self.runtime.block_on(self.inner.wait(receipt, timeout))
+    }
+
+    /// Returns the settings and the progress. See [`store::Group::info`].
+    pub fn info(&self) -> Result<GroupInfo, Error> {
+        self.runtime.block_on(self.inner.info())
+    }
+
+    /// Changes settings. See [`store::Group::update`].
+    pub fn update(&self, update: GroupUpdate) -> Result<(), Error> {
+        self.runtime.block_on(self.inner.update(update))
+    }
+
+    /// Moves the group. See [`store::Group::seek`].
+    pub fn seek(&self, to: Start, filter: Option<Filter>, lanes: Option<u32>) -> Result<(), Error> {
+        self.runtime.block_on(self.inner.seek(to, filter, lanes))
+    }
+
+    /// Lists the parked streams. See [`store::Group::parked`].
+    pub fn parked(&self) -> Result<Vec<ParkedStream>, Error> {
+        self.runtime.block_on(self.inner.parked())
+    }
+
+    /// Retries parked streams. See [`store::Group::retry`].
+    pub fn retry(&self, stream: Option<&str>, start: Option<u64>) -> Result<u64, Error> {
+        self.runtime.block_on(self.inner.retry(stream, start))
+    }
+}
+
+impl<E> Clone for Group<E> {
+    fn clone(&self) -> Self {
+        Self { inner: self.inner.clone(), runtime: Arc::clone(&self.runtime) }
+    }
+}
+
+/// The blocking form of [`store::Worker`]. It ends abruptly once the store and all of its handles are dropped.
+#[derive(Debug, Clone)]
+pub struct Worker {
+    inner: store::Worker,
+    runtime: Arc<OwnRuntime>,
+}
+
+impl Worker {
+    /// Waits for the running handlers, and releases the other events. See [`store::Worker::stop`].
+    pub fn stop(&self) -> Result<(), Error> {
+        self.runtime.block_on(self.inner.stop())
+    }
+
+    /// Waits until the worker has stopped. See [`store::Worker::join`].
+    pub fn join(&self) -> Result<(), Error> {
+        self.runtime.block_on(self.inner.join())
+    }
+}
+
+/// The blocking form of [`store::Admin`].
+#[derive(Debug, Clone)]
+pub struct Admin {
+    pub(crate) inner: store::Admin,
+    pub(crate) runtime: Arc<OwnRuntime>,
+}

@@ -1,0 +1,242 @@
+//! [`Store`] and the types of its calls.
+//!
+//! Events, metadata and snapshots are stored in the same form as by the client packages for other languages.
+
+mod admin;
+mod codec;
+mod consumer;
+mod error;
+mod event;
+mod filter;
+mod group;
+#[cfg(feature = "json")]
+mod json;
+mod limits;
+#[cfg(feature = "json")]
+mod metadata;
+mod model;
+mod options;
+mod read;
+mod session;
+pub(crate) mod transact;
+pub(crate) mod worker;
+mod write;
+
+use std::fmt;
+use std::sync::Arc;
+
+use sierradb_protocol::Value;
+use uuid::Uuid;
+
+use session::{Scope, Session};
+use transact::{Outcome, Transacting};
+
+pub use admin::Admin;
+pub use codec::Codec;
+pub use error::{BoxError, Error};
+pub use event::{Event, NewEvent};
+pub use group::{Group, GroupOptions, GroupUpdate, Start};
+#[cfg(feature = "json")]
+pub use json::Json;
+#[cfg(feature = "json")]
+pub use metadata::TraceContext;
+pub use model::{Loaded, Model};
+pub use options::Options;
+pub use read::{ReadAllOptions, ReadOptions, Reader};
+pub use sierradb_protocol::{CurrentVersion, ExpectedVersion, Filter, Position, Selector};
+pub use transact::Transaction;
+pub use worker::{HandlerError, Worker, WorkerOptions};
+pub use write::Receipt;
+
+/// Appends and reads events whose data has the type `E`.
+///
+/// Cloning is cheap, and any number of tasks can use a store at once. It sends requests to one node, and moves to the
+/// next address after a temporary failure.
+///
+/// Every call that sends a request can fail with [`Error::Invalid`], [`Error::Denied`], [`Error::Unavailable`],
+/// [`Error::DatabaseChanged`] or [`Error::Closed`]. A write whose future is dropped has an unknown outcome, so pass an
+/// `id` if you may have to repeat it.
+pub struct Store<E> {
+    pub(crate) scope: Scope,
+    codec: Arc<dyn Codec<E>>,
+}
+
+impl<E> Store<E> {
+    /// Connects with the default [`Options`] and the codec [`Json`].
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`connect_with`](Self::connect_with).
+    #[cfg(feature = "json")]
+    pub async fn connect(addresses: impl IntoIterator<Item: AsRef<str>>) -> Result<Self, Error>
+    where
+        E: serde::Serialize + serde::de::DeserializeOwned,
+    {
+        Self::connect_with(Options::new(addresses), Json).await
+    }
+
+    /// Returns a store once a node has answered.
+    ///
+    /// # Errors
+    ///
+    /// Fails if an option is invalid, the login is refused, or no suitable node answers within the timeout.
+    pub async fn connect_with(
+        options: Options,
+        codec: impl Codec<E> + 'static,
+    ) -> Result<Self, Error> {
+        let session = Session::open(options).await?;
+        Ok(Self { scope: Scope { session, key: None }, codec: Arc::new(codec) })
+    }
+
+    /// Returns the id of the database. Save it with any positions, and pass it to [`Options::database_id`].
+    pub fn database_id(&self) -> Uuid {
+        self.scope.session.database_id
+    }
+
+    /// Returns a store that sends this key for all streams, snapshots, queries and write ids, and shares everything else.
+    /// [`read_all`](Self::read_all) and groups still cover all keys.
+    #[must_use]
+    pub fn keyed(&self, name: &str) -> Self {
+        let mut keyed = self.clone();
+        keyed.scope.key = Some(name.into());
+        keyed
+    }
+
+    /// Stores events in one stream, atomically and durably. Each event is an `E` or a [`NewEvent`].
+    ///
+    /// An `id` makes it safe to repeat the call. It has 1 to 255 bytes, cannot be `*`, and is unique within its key.
+    ///
+    /// # Errors
+    ///
+    /// Fails with [`Error::Conflict`] if `expect` does not hold, with [`Error::DuplicateId`] if the id is stored with
+    /// events that differ in more than their trace context, or with [`Error::OutcomeUnknown`].
+    pub async fn append(
+        &self,
+        stream: &str,
+        events: impl IntoIterator<Item: Into<NewEvent<E>>>,
+        expect: ExpectedVersion,
+        id: Option<&str>,
+    ) -> Result<Receipt, Error>
+    where
+        E: PartialEq,
+    {
+        let events =
+            event::encode(&*self.codec, stream, events, &self.scope.session.call_metadata())?;
+        let is_same = |event_type: &str, left: &[u8], right: &[u8]| {
+            let [left, right] =
+                [left, right].map(|it| self.codec.decode(event_type, it).ok().flatten());
+            left.is_some() && left == right
+        };
+        write::append(&self.scope, stream, &events, expect, id, &is_same).await
+    }
+
+    /// Calls `decide`, and stores the events that it appends if nothing that it has read has changed. All of its streams
+    /// must have one key.
+    ///
+    /// After a conflict, `decide` runs again, up to ten times. **So it must have no side effects.**
+    ///
+    /// The `id` names the request, and its first write wins: a repeated call returns that receipt, even if `decide` now
+    /// fails. The write is found through the store's key or the first stream that `decide` names, so load a stream
+    /// before any check whose result can change.
+    ///
+    /// # Errors
+    ///
+    /// Returns the error of `decide`, or a converted [`Error`] such as the last conflict or [`Error::OutcomeUnknown`].
+    pub async fn transact<X, F>(
+        &self,
+        id: Option<&str>,
+        mut decide: impl FnMut(Transaction<E>) -> F,
+    ) -> Result<Receipt, X>
+    where
+        F: Future<Output = Result<(), X>>,
+        X: From<Error>,
+    {
+        let mut call = Transacting::new(&self.scope, id)?;
+        loop {
+            let decided = decide(call.begin(self)).await;
+            match call.finish(decided.is_ok()).await? {
+                Outcome::Stored(receipt) => return Ok(receipt),
+                Outcome::NothingStored(receipt) => return decided.map(|()| receipt),
+                Outcome::RunAgain => {}
+            }
+        }
+    }
+
+    /// Returns the receipt of the write `id`, if it is stored. A write in flight can still be stored afterwards.
+    ///
+    /// # Errors
+    ///
+    /// Fails without `stream`, which is any stream of the write, unless the store is keyed or the key rule is `single`.
+    pub async fn written(&self, id: &str, stream: Option<&str>) -> Result<Option<Receipt>, Error> {
+        write::written(&self.scope, id, stream).await
+    }
+
+    /// Computes the state of a stream.
+    ///
+    /// # Errors
+    ///
+    /// Fails with [`Error::Removed`] if it needs an erased or trimmed event, and with [`Error::Invalid`] if an event has
+    /// an unknown type or cannot be decoded.
+    pub async fn load<S>(&self, model: &Model<S, E>, stream: &str) -> Result<Loaded<S>, Error> {
+        let (state, version) = model.load(self, stream).await?;
+        Ok(Loaded { state, version: write::expecting(version) })
+    }
+
+    /// Reads the events of a stream.
+    pub fn read(&self, stream: &str, options: ReadOptions) -> Reader<E> {
+        Reader::of_stream(self, stream, options)
+    }
+
+    /// Reads the events of all streams in one order, except for snapshots.
+    pub fn read_all(&self, options: ReadAllOptions) -> Reader<E> {
+        Reader::of_all(self, options)
+    }
+
+    /// Creates a consumer group, or opens it if it has these options. Without options, it opens any existing group, or
+    /// else creates one for all events.
+    ///
+    /// # Errors
+    ///
+    /// Fails with [`Error::Invalid`] if the group exists with other options.
+    pub async fn group(&self, name: &str, options: GroupOptions) -> Result<Group<E>, Error> {
+        Group::open(self, name, options).await
+    }
+
+    /// Returns the commands for erasure, retention and the cluster.
+    pub fn admin(&self) -> Admin {
+        Admin(self.scope.clone())
+    }
+
+    /// Sends any other command once, without adding a key, and returns the plain reply.
+    ///
+    /// # Errors
+    ///
+    /// Refuses commands that change the connection, such as `AUTH`, `MULTI` and `ESUB`. Fails with
+    /// [`Error::OutcomeUnknown`] if no reply arrives.
+    pub async fn call(&self, words: impl IntoIterator<Item: AsRef<[u8]>>) -> Result<Value, Error> {
+        let words = words.into_iter().map(|word| word.as_ref().to_vec()).collect();
+        self.scope.session.call(words).await
+    }
+
+    /// Stops the workers, ends waiting reads and closes the connections, for all clones of the store. Other requests in
+    /// flight finish their attempt.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error that has stopped a worker, unless [`Worker::stop`] or [`Worker::join`] has returned it.
+    pub async fn close(&self) -> Result<(), Error> {
+        self.scope.session.close().await
+    }
+}
+
+impl<E> Clone for Store<E> {
+    fn clone(&self) -> Self {
+        Self { scope: self.scope.clone(), codec: Arc::clone(&self.codec) }
+    }
+}
+
+impl<E> fmt::Debug for Store<E> {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.debug_tuple("Store").field(&self.scope).finish()
+    }
+}

@@ -1,0 +1,158 @@
+//! The commands for erasure, retention and the cluster, in their async and blocking forms.
+
+use redis::Cmd;
+use sierradb_protocol::command::{ECluster, EErasure, ERetain, ErasureCursor, RetentionRule};
+use sierradb_protocol::reply::{
+    BucketLeader, BucketState, ClusterNode, ClusterStatus, Erased, ErasurePage, ListedRule,
+    RetentionEstimate, TagPage, read_each,
+};
+use sierradb_protocol::{AnyCommand, Command, Value};
+use uuid::Uuid;
+
+use super::error::Error;
+use super::session::{Route, Scope, Sending, words};
+use crate::convert;
+use crate::limits::REMOVAL_TIMEOUT;
+use crate::repeat::blocks_for;
+
+/// The commands for erasure, retention and the cluster, which need the permission `@admin`.
+///
+/// Erasures and trims use the key of a [keyed](super::Store::keyed) store. All calls are retried, and a change may have
+/// been applied despite [`Error::Unavailable`].
+#[derive(Debug, Clone)]
+pub struct Admin(pub(super) Scope);
+
+impl Admin {
+    async fn run(&self, command: AnyCommand) -> Result<Value, Error> {
+        let block = blocks_for(&command).unwrap_or_default();
+        self.0
+            .session
+            .send(
+                convert::pack(&command),
+                Sending { route: Route::Dedicated, block, ..Sending::default() },
+            )
+            .await
+    }
+
+    async fn cluster(&self, command: ECluster) -> Result<Value, Error> {
+        self.run(Command::ECluster(command).into()).await
+    }
+
+    async fn erase(&self, mut words: Cmd, reason: Option<&str>) -> Result<Erased, Error> {
+        words.arg(self.0.key_words()).arg(reason.map(|it| ("REASON", it)));
+        let how = Sending { route: Route::Dedicated, block: REMOVAL_TIMEOUT, ..Sending::default() };
+        Ok(Erased::read(&self.0.session.send(words, how).await?)?)
+    }
+}
+
+/// Defines each method for both forms of `Admin`.
+macro_rules! commands {
+    ($($(#[$doc:meta])* fn $name:ident(&$this:ident $(, $argument:ident: $type:ty)*) -> $reply:ty $body:block)*) => {
+        impl Admin {$(
+            $(#[$doc])*
+            ///
+            /// # Errors
+            ///
+            /// Fails if the server refuses the request or stays unavailable.
+            pub async fn $name(&$this $(, $argument: $type)*) -> Result<$reply, Error> $body
+        )*}
+
+        impl crate::blocking::Admin {$(
+            $(#[$doc])*
+            ///
+            /// # Errors
+            ///
+            /// Fails if the server refuses the request or stays unavailable.
+            pub fn $name(&self $(, $argument: $type)*) -> Result<$reply, Error> {
+                self.runtime.block_on(self.inner.$name($($argument),*))
+            }
+        )*}
+    };
+}
+
+commands! {
+    /// Permanently erases the payload, metadata and tags of 1 to 1,000 events. The reason is stored for good, so it must
+    /// not contain personal data. The reply tells whether the erasure is complete.
+    fn erase_events(&self, ids: &[Uuid], reason: Option<&str>) -> Erased {
+        let ids: Vec<_> = ids.iter().map(Uuid::to_string).collect();
+        self.erase(words!["EERASE", ids], reason).await
+    }
+
+    /// Erases all events of a stream, like [`erase_events`](Self::erase_events). Its snapshots are in the stream
+    /// `snapshot-<stream>`, which needs another call.
+    fn erase_stream(&self, stream: &str, reason: Option<&str>) -> Erased {
+        self.erase(words!["EERASE", "STREAM", stream], reason).await
+    }
+
+    /// Returns a page of the events of all keys that have a tag, including trimmed ones. Start with the default cursor.
+    fn find_tagged(&self, tag: &str, cursor: ErasureCursor) -> TagPage {
+        Ok(TagPage::read(&self.run(EErasure::Find { tag: tag.to_owned(), cursor }.into()).await?)?)
+    }
+
+    /// Returns a page of the history of erasures. Start with the default cursor.
+    fn erasures(&self, cursor: ErasureCursor) -> ErasurePage {
+        Ok(ErasurePage::read(&self.run(EErasure::List(cursor).into()).await?)?)
+    }
+
+    /// Trims the events before a version, and returns the stream's first version.
+    fn trim(&self, stream: &str, before: u64) -> u64 {
+        let words = words!["ETRIM", stream, "BEFORE", before, self.0.key_words()];
+        Ok(self.0.session.request(words).await?.number()?)
+    }
+
+    /// Restores the trimmed events whose grace period has not ended, and returns the stream's first version.
+    fn undo_trim(&self, stream: &str) -> u64 {
+        let words = words!["ETRIM", stream, "UNDO", self.0.key_words()];
+        Ok(self.0.session.request(words).await?.number()?)
+    }
+
+    /// Creates or replaces the retention rule for a prefix of streams.
+    fn set_retention(&self, rule: RetentionRule) -> () {
+        self.run(ERetain::Set(rule).into()).await.map(drop)
+    }
+
+    /// Counts the events that a rule would trim, without saving it.
+    fn estimate_retention(&self, rule: RetentionRule) -> RetentionEstimate {
+        Ok(RetentionEstimate::read(&self.run(ERetain::DryRun(rule).into()).await?)?)
+    }
+
+    /// Returns the retention rules, sorted by prefix.
+    fn retention_rules(&self) -> Vec<ListedRule> {
+        Ok(ListedRule::read_all(&self.run(ERetain::List.into()).await?)?)
+    }
+
+    /// Deletes a retention rule. [`Error::NotFound`] can also mean that an attempt whose reply was lost has deleted it.
+    fn delete_retention(&self, prefix: &str) -> () {
+        self.run(ERetain::Delete(prefix.to_owned()).into()).await.map(drop)
+    }
+
+    /// Deletes a retention rule, and restores the trimmed events of its streams whose grace period has not ended.
+    fn undo_retention(&self, prefix: &str) -> () {
+        self.run(ERetain::Undo(prefix.to_owned()).into()).await.map(drop)
+    }
+
+    /// Returns the health of the cluster, as the node in use sees it.
+    fn cluster_status(&self) -> ClusterStatus {
+        Ok(ClusterStatus::read(&self.cluster(ECluster::Status).await?)?)
+    }
+
+    /// Returns the nodes of the cluster.
+    fn nodes(&self) -> Vec<ClusterNode> {
+        Ok(read_each(&self.cluster(ECluster::Nodes).await?, ClusterNode::read)?)
+    }
+
+    /// Returns the leader of each bucket.
+    fn leaders(&self) -> Vec<BucketLeader> {
+        Ok(read_each(&self.cluster(ECluster::Leaders).await?, BucketLeader::read)?)
+    }
+
+    /// Returns the replicas of each bucket.
+    fn buckets(&self) -> Vec<BucketState> {
+        Ok(read_each(&self.cluster(ECluster::Partitions(None)).await?, BucketState::read)?)
+    }
+
+    /// Makes a node the leader of a bucket, and waits until it leads.
+    fn transfer_leader(&self, bucket: u16, node: u16) -> () {
+        self.cluster(ECluster::Transfer { bucket, node }).await.map(drop)
+    }
+}

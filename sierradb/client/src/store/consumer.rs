@@ -1,0 +1,267 @@
+//! One consumer of a worker: it reads batches, runs the handler and reports the results.
+//!
+//! Invariants:
+//!
+//! - A second task acknowledges progress and renews the lease. It only ever sends the sequence of the first unfinished
+//!   event, so it can neither end a delivery nor acknowledge too much.
+//! - A request for a batch is never cancelled. The server might have sent one, and its lease would expire as a failed try.
+
+use std::future::poll_fn;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::pin::pin;
+use std::sync::{Arc, Mutex, Weak};
+use std::task::Poll;
+use std::time::Duration;
+
+use redis::{Cmd, ToRedisArgs};
+use sierradb_protocol::reply::{GroupBatch, GroupInfo};
+use sierradb_protocol::{Delivery, Value};
+use tracing::{Instrument, Span};
+
+use super::error::Error;
+use super::event::{Event, RawEvent};
+use super::limits::{FAIL_DELAY_MAX, FAIL_DELAY_MIN, TICK, WORKER_BLOCK};
+use super::session::{Route, Sending, Session, lock, words};
+use super::worker::{Handler, HandlerError, Portion, Worker};
+use crate::ambient::{self, Stopwatch};
+use crate::group::milliseconds;
+
+/// What the consumers of one worker share.
+pub(super) struct Job {
+    pub(super) session: Arc<Session>,
+    pub(super) worker: Worker,
+    pub(super) group: String,
+    pub(super) portion: Portion,
+    pub(super) handler: Handler,
+    pub(super) handler_timeout: Duration,
+}
+
+/// Runs a consumer until its worker stops.
+pub(super) async fn run(job: Arc<Job>) {
+    let (name, mut lease) = (ambient::random_name(), None);
+    while !job.worker.stopping().is_set() {
+        match job.next_batch(&name, &mut lease).await {
+            Ok(()) => {}
+            Err(error @ Error::Unavailable { .. }) => {
+                tracing::warn!(group = job.group, %error, "failed to read a group, retrying")
+            }
+            Err(Error::Closed { .. }) => return,
+            Err(error) => job.stop_with(error),
+        }
+    }
+}
+
+impl Job {
+    async fn next_batch(
+        self: &Arc<Self>,
+        consumer: &str,
+        known_lease: &mut Option<Duration>,
+    ) -> Result<(), Error> {
+        let Some(duration) = *known_lease else {
+            let info = self.send(words!["EGROUP", "INFO", &self.group], Duration::ZERO).await?;
+            *known_lease = Some(Duration::from_millis(GroupInfo::read(&info)?.lease_ms));
+            return Ok(());
+        };
+        let mut words = words!["EGROUP", "READ", &self.group, consumer, "WITHPOSITION"];
+        words.arg((
+            "BLOCK",
+            milliseconds(WORKER_BLOCK),
+            (self.portion == Portion::Batch).then_some("WHOLE"),
+        ));
+        let renewed = Stopwatch::start();
+        let Some(batch) = GroupBatch::read(&self.send(words, WORKER_BLOCK).await?)? else {
+            return Ok(());
+        };
+        self.session.observe(batch.position);
+        let next = batch.events.first().map_or(batch.next, |it| it.partition_sequence);
+        let progress = Progress {
+            next,
+            acknowledged: next,
+            renewed,
+            handler_started: Stopwatch::start(),
+            phase: Phase::Held,
+        };
+        let lease = Arc::new(Lease {
+            job: Arc::clone(self),
+            delivery: batch.delivery,
+            duration,
+            progress: Mutex::new(progress),
+        });
+        ambient::runtime().spawn(keep(Arc::downgrade(&lease), TICK.min(duration / 6)));
+        lease.process(batch).await;
+        if lease.progress().phase == Phase::Lost {
+            // An update may have shortened it.
+            *known_lease = None;
+        }
+        Ok(())
+    }
+
+    async fn handle(&self, events: Vec<RawEvent>) -> Result<(), HandlerError> {
+        let mut handled = pin!(async {
+            let span = self
+                .session
+                .hooks
+                .span
+                .as_ref()
+                .map_or_else(Span::none, |hook| hook(&self.group, &events));
+            let handling = span.in_scope(|| (self.handler)(events))?;
+            handling.instrument(span).await
+        });
+        poll_fn(|context| {
+            catch_unwind(AssertUnwindSafe(|| handled.as_mut().poll(context)))
+                .unwrap_or_else(|_| Poll::Ready(Err(HandlerError::panicked())))
+        })
+        .await
+    }
+
+    async fn send(&self, words: Cmd, block: Duration) -> Result<Value, Error> {
+        let route = Route::Worker(self.worker.stopping());
+        self.session.send(words, Sending { route, block, ..Sending::default() }).await
+    }
+
+    fn stop_with(&self, error: Error) {
+        tracing::error!(group = self.group, %error, "a worker has stopped");
+        self.worker.fail(error);
+    }
+}
+
+/// The delivery of one batch.
+struct Lease {
+    job: Arc<Job>,
+    delivery: Delivery,
+    duration: Duration,
+    progress: Mutex<Progress>,
+}
+
+#[derive(Clone, Copy)]
+struct Progress {
+    /// The sequence of the first unfinished event.
+    next: u64,
+    acknowledged: u64,
+    /// It starts when the request is sent, because the lease starts no earlier.
+    renewed: Stopwatch,
+    handler_started: Stopwatch,
+    phase: Phase,
+}
+
+#[derive(Clone, Copy, PartialEq)]
+enum Phase {
+    Held,
+    Ended,
+    Lost,
+}
+
+impl Lease {
+    async fn process(&self, batch: GroupBatch) {
+        let (job, first) = (&self.job, self.progress().next);
+        let is_single = job.portion == Portion::Event;
+        let delivery = Some(self.delivery.number);
+        let events = batch.events.into_iter().filter_map(RawEvent::unless_snapshot);
+        let mut events = events.map(|event| Event { delivery, ..event }).peekable();
+        while let Some(event) = events.peek() {
+            let (stream, version) = (event.stream.clone(), event.version);
+            let next = if is_single { event.sequence } else { first };
+            if !self.advance(next).await {
+                return;
+            }
+            if job.worker.stopping().is_set() {
+                return self.end(self.words("RELEASE", next)).await;
+            }
+            let portion = events.by_ref().take(if is_single { 1 } else { usize::MAX }).collect();
+            let Err(HandlerError { error, reason, parks }) = job.handle(portion).await else {
+                continue;
+            };
+            tracing::error!(
+                group = job.group,
+                stream,
+                version,
+                error = &*error,
+                "failed to handle an event"
+            );
+            if parks && is_single {
+                return self.end(self.words("PARK", (next, error.to_string()))).await;
+            }
+            // The batch counts the tries of its first event only.
+            let failures = if next == first { batch.tries.saturating_sub(1) } else { 0 };
+            let delay =
+                FAIL_DELAY_MIN.saturating_mul(2_u32.saturating_pow(failures)).min(FAIL_DELAY_MAX);
+            let failed = if is_single { next.to_string() } else { "*".to_owned() };
+            return self.end(self.words("FAIL", (failed, milliseconds(delay), reason))).await;
+        }
+        self.end(self.words("ACK", batch.next)).await;
+    }
+
+    /// Marks the events before `next` as finished. Returns false if no further handler may start.
+    async fn advance(&self, next: u64) -> bool {
+        let Progress { phase, renewed, .. } = {
+            let mut progress = lock(&self.progress);
+            (progress.next, progress.handler_started) = (next, Stopwatch::start());
+            *progress
+        };
+        // After a pause or an outage, another worker may already have these events.
+        if phase == Phase::Held && renewed.elapsed() > self.duration * 2 / 3 {
+            self.renew().await;
+        }
+        self.progress().phase == Phase::Held
+    }
+
+    async fn renew(&self) {
+        let (next, sent) = (self.progress().next, Stopwatch::start());
+        match self.job.send(self.words("ACK", next), Duration::ZERO).await {
+            Ok(_) => {
+                let mut progress = lock(&self.progress);
+                (progress.acknowledged, progress.renewed) = (next, sent);
+            }
+            Err(error) if self.progress().phase == Phase::Held => self.abandon(error),
+            // The delivery has ended in the meantime.
+            Err(_) => {}
+        }
+    }
+
+    async fn end(&self, words: Cmd) {
+        lock(&self.progress).phase = Phase::Ended;
+        if let Err(error) = self.job.send(words, Duration::ZERO).await {
+            self.abandon(error);
+        }
+    }
+
+    fn abandon(&self, error: Error) {
+        lock(&self.progress).phase = Phase::Lost;
+        if matches!(
+            error,
+            Error::NotFound { .. } | Error::Unavailable { .. } | Error::Closed { .. }
+        ) {
+            tracing::warn!(group = self.job.group, %error, "a batch will be delivered again");
+        } else {
+            self.job.stop_with(error);
+        }
+    }
+
+    fn words(&self, subcommand: &str, arguments: impl ToRedisArgs) -> Cmd {
+        let Delivery { partition, number } = self.delivery;
+        words!["EGROUP", subcommand, &self.job.group, partition.get(), number, arguments]
+    }
+
+    fn progress(&self) -> Progress {
+        *lock(&self.progress)
+    }
+}
+
+/// Acknowledges progress and renews a lease while it is held.
+async fn keep(lease: Weak<Lease>, tick: Duration) {
+    loop {
+        ambient::sleep(tick).await;
+        let Some(lease) = lease.upgrade() else { return };
+        let Progress { next, acknowledged, renewed, handler_started, phase: Phase::Held } =
+            lease.progress()
+        else {
+            return;
+        };
+        let is_in_time = handler_started.elapsed() <= lease.job.handler_timeout;
+        if next > acknowledged || (is_in_time && renewed.elapsed() > lease.duration / 3) {
+            lease.renew().await;
+        } else if renewed.elapsed() > lease.duration {
+            lease.abandon(Error::unavailable("the handler has exceeded handler_timeout"));
+        }
+    }
+}

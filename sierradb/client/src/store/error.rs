@@ -1,0 +1,216 @@
+//! The errors of a store, and their translation from the errors of its client.
+
+use sierradb_protocol::reply::ReplyError;
+use sierradb_protocol::{CurrentVersion, ErrorCode, ExpectedVersion};
+
+use crate::error::ClientError;
+
+/// Any error of the application, such as one of a [`Codec`](super::Codec).
+pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
+
+/// An error of a [`Store`](super::Store). `message` is for people, and `code` is the server's, if it sent one.
+#[derive(Debug, Clone, thiserror::Error)]
+#[error("{message}")]
+#[non_exhaustive]
+#[expect(missing_docs, reason = "each variant describes its fields")]
+pub enum Error {
+    /// `stream` has the version `actual` instead of `expected`, or the event at `sequence` broke a condition.
+    #[non_exhaustive]
+    Conflict {
+        message: String,
+        stream: Option<String>,
+        expected: Option<ExpectedVersion>,
+        actual: Option<CurrentVersion>,
+        sequence: Option<u64>,
+    },
+    /// The id belongs to another write.
+    #[non_exhaustive]
+    DuplicateId { message: String },
+    /// An argument, an event or a reply is invalid, or all nodes are too old. It also covers codes without a variant.
+    #[non_exhaustive]
+    Invalid { message: String, code: Option<ErrorCode> },
+    /// The login failed, the server's certificate is not trusted, or a permission is missing.
+    #[non_exhaustive]
+    Denied { message: String, code: Option<ErrorCode> },
+    /// The group or another object does not exist.
+    #[non_exhaustive]
+    NotFound { message: String },
+    /// The retries ran out, and this call stored no events. A change of a group or by an [`Admin`](super::Admin) may have
+    /// been applied.
+    #[non_exhaustive]
+    Unavailable { message: String, code: Option<ErrorCode> },
+    /// The write may be stored, now or later. Repeat the call with `id`, which only [`call`](super::Store::call) lacks.
+    #[non_exhaustive]
+    OutcomeUnknown { message: String, code: Option<ErrorCode>, id: Option<String> },
+    /// A load needs erased or trimmed events of `stream`.
+    #[non_exhaustive]
+    Removed { message: String, stream: String },
+    /// The database was restored or replaced. Rebuild what was derived from its events, and connect again.
+    #[non_exhaustive]
+    DatabaseChanged { message: String },
+    /// The group has not handled the write's events of `stream` in time.
+    #[non_exhaustive]
+    WaitTimeout { message: String, stream: String },
+    /// The group will not handle the write until `stream` is retried.
+    #[non_exhaustive]
+    Parked { message: String, stream: String },
+    /// The store is closed, and this call stored no events.
+    #[non_exhaustive]
+    Closed { message: String },
+}
+
+impl Error {
+    /// Returns the server's error code, if there is one.
+    pub fn code(&self) -> Option<ErrorCode> {
+        match self {
+            Self::Conflict { .. } => Some(ErrorCode::WrongVer),
+            Self::DuplicateId { .. } => Some(ErrorCode::DupEvent),
+            Self::NotFound { .. } => Some(ErrorCode::NotFound),
+            Self::Invalid { code, .. }
+            | Self::Denied { code, .. }
+            | Self::Unavailable { code, .. }
+            | Self::OutcomeUnknown { code, .. } => *code,
+            Self::Removed { .. }
+            | Self::DatabaseChanged { .. }
+            | Self::WaitTimeout { .. }
+            | Self::Parked { .. }
+            | Self::Closed { .. } => None,
+        }
+    }
+
+    pub(super) fn invalid(message: impl Into<String>) -> Self {
+        Self::Invalid { message: message.into(), code: None }
+    }
+
+    pub(super) fn unavailable(message: impl Into<String>) -> Self {
+        Self::Unavailable { message: message.into(), code: None }
+    }
+
+    pub(super) fn closed() -> Self {
+        Self::Closed { message: "the store is closed".into() }
+    }
+
+    pub(super) fn wrong_version(
+        message: String,
+        stream: &str,
+        expected: ExpectedVersion,
+        actual: CurrentVersion,
+    ) -> Self {
+        let (stream, expected, actual) = (Some(stream.to_owned()), Some(expected), Some(actual));
+        Self::Conflict { message, stream, expected, actual, sequence: None }
+    }
+
+    pub(super) fn broken_condition(message: String, sequence: Option<u64>) -> Self {
+        Self::Conflict { message, stream: None, expected: None, actual: None, sequence }
+    }
+
+    /// Reports that the write `id` may be stored despite this error.
+    pub(super) fn into_unknown(self, id: &str) -> Self {
+        let message =
+            format!("the write may have been stored ({self}): repeat it with the id {id:?}");
+        Self::OutcomeUnknown { message, code: self.code(), id: Some(id.to_owned()) }
+    }
+
+    /// Translates a failure to connect.
+    pub(crate) fn before_sending(error: ClientError) -> Self {
+        match error {
+            // The `redis` crate reports a failed TLS handshake as an I/O error.
+            ClientError::Connection(error)
+                if error.to_string().contains("invalid peer certificate") =>
+            {
+                let message =
+                    format!("the server is not trusted ({error}): check the CA and the host name");
+                Self::Denied { message, code: None }
+            }
+            ClientError::Connection(error) => {
+                Self::unavailable(format!("failed to connect: {error}"))
+            }
+            // The server's only `ERR` for a valid handshake says that it has too many clients.
+            ClientError::Refused { code: ErrorCode::Err, text }
+                if text.starts_with("max number of clients") =>
+            {
+                Self::Unavailable { message: text, code: Some(ErrorCode::Err) }
+            }
+            ClientError::Refused { code, text } => Self::refused(code, text),
+            ClientError::OtherDatabase { .. } => {
+                Self::DatabaseChanged { message: error.to_string() }
+            }
+            other => Self::invalid(other.to_string()),
+        }
+    }
+
+    /// Translates the failure of a request that may have reached the server.
+    pub(super) fn after_sending(error: ClientError) -> Self {
+        let message = match error {
+            ClientError::Connection(error) => format!("the server did not reply: {error}"),
+            ClientError::Reply(error) => Self::from(error).to_string(),
+            other => return Self::before_sending(other),
+        };
+        Self::OutcomeUnknown { message, code: None, id: None }
+    }
+
+    fn refused(word: ErrorCode, message: String) -> Self {
+        let code = Some(word);
+        match word {
+            ErrorCode::WrongVer => parse_wrong_version(&message).unwrap_or_else(|| {
+                let sequence = message
+                    .strip_prefix("event ")
+                    .and_then(|it| it.split(' ').next()?.parse().ok());
+                Self::broken_condition(message, sequence)
+            }),
+            ErrorCode::DupEvent => Self::DuplicateId { message },
+            ErrorCode::NotFound => Self::NotFound { message },
+            ErrorCode::Timeout => Self::OutcomeUnknown { message, code, id: None },
+            ErrorCode::NoAuth | ErrorCode::WrongPass | ErrorCode::NoPerm => {
+                Self::Denied { message, code }
+            }
+            ErrorCode::TryAgain
+            | ErrorCode::ClusterDown
+            | ErrorCode::MisConf
+            | ErrorCode::ReadErr
+            | ErrorCode::WriteErr => Self::Unavailable { message, code },
+            ErrorCode::Err | ErrorCode::NoProto | ErrorCode::InvalidArg | ErrorCode::ExecAbort => {
+                Self::Invalid { message, code }
+            }
+        }
+    }
+
+    pub(super) fn is_temporary(&self) -> bool {
+        matches!(self, Self::Unavailable { .. } | Self::OutcomeUnknown { .. })
+    }
+
+    /// Returns true if this proves that an earlier attempt of a write was not stored, and never will be.
+    ///
+    /// The server checks ids before conditions, so a conflict rules out a stored attempt. A delayed attempt can still
+    /// succeed if the stream has yet to reach the expected version.
+    pub(super) fn refuses_every_attempt(&self) -> bool {
+        if let Self::Conflict {
+            expected: Some(expected),
+            actual: Some(CurrentVersion::Current(actual)),
+            ..
+        } = self
+        {
+            return match expected {
+                ExpectedVersion::Empty => true,
+                ExpectedVersion::Exact(expected) => actual > expected,
+                ExpectedVersion::Any | ExpectedVersion::Exists => false,
+            };
+        }
+        matches!(self, Self::DuplicateId { .. } | Self::Conflict { sequence: Some(_), .. })
+    }
+}
+
+impl From<ReplyError> for Error {
+    fn from(error: ReplyError) -> Self {
+        Self::invalid(format!("the server sent an unexpected reply: {error}"))
+    }
+}
+
+fn parse_wrong_version(text: &str) -> Option<Error> {
+    let (actual, rest) =
+        text.strip_prefix("current stream version is ")?.split_once(" but expected ")?;
+    let (expected, rest) = rest.split_once(' ')?;
+    let (_, stream) = rest.split_once(" and stream id ")?;
+    let expected = ExpectedVersion::from_word(expected.as_bytes())?;
+    Some(Error::wrong_version(text.to_owned(), stream, expected, actual.parse().ok().into()))
+}

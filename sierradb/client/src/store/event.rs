@@ -1,0 +1,178 @@
+//! Events before and after they are stored.
+#![expect(
+    clippy::disallowed_types,
+    reason = "the time of an event is the server's, so no clock is read"
+)]
+
+use std::time::{Duration, SystemTime};
+
+use bytes::Bytes;
+use sierradb_protocol::reply::TaggedEvent;
+use sierradb_protocol::{PartitionId, Position};
+use uuid::Uuid;
+
+use super::codec::{Codec, undecodable};
+use super::error::Error;
+use crate::snapshot;
+
+/// A stored event.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Event<E> {
+    /// The data, or `None` if the event is erased or its type is unknown.
+    pub data: Option<E>,
+    /// The type, which the protocol and [`Selector`](super::Selector) call its name.
+    pub event_type: String,
+    /// The tags.
+    pub tags: Vec<String>,
+    /// The event id.
+    pub id: Uuid,
+    /// The name of its stream.
+    pub stream: String,
+    /// Its place in the stream, from 0.
+    pub version: u64,
+    /// Its partition.
+    pub partition: PartitionId,
+    /// Its place in the partition, from 0.
+    pub sequence: u64,
+    /// Its timestamp, in whole milliseconds.
+    pub time: SystemTime,
+    /// Whether its content is erased.
+    pub is_erased: bool,
+    /// Its place in the order of all events. Only [`read_all`](super::Store::read_all) sets it.
+    pub position: Option<Position>,
+    /// The fencing token of a consumer group. Only workers set it.
+    pub delivery: Option<u64>,
+    pub(super) metadata: Bytes,
+}
+
+/// A stored event whose data is still its payload.
+pub(super) type RawEvent = Event<Bytes>;
+
+impl RawEvent {
+    pub(super) fn new(stored: TaggedEvent) -> Self {
+        let TaggedEvent { event, tags, is_erased, .. } = stored;
+        let text = |bytes: &Bytes| String::from_utf8_lossy(bytes).into_owned();
+        Self {
+            data: (!is_erased).then_some(event.payload),
+            event_type: text(&event.event_name),
+            tags: tags.iter().map(text).collect(),
+            id: event.event_id,
+            stream: text(&event.stream_id),
+            version: event.stream_version,
+            partition: event.partition_id,
+            sequence: event.partition_sequence,
+            time: SystemTime::UNIX_EPOCH + Duration::from_millis(event.timestamp_ms),
+            is_erased,
+            position: None,
+            delivery: None,
+            metadata: event.metadata,
+        }
+    }
+
+    pub(super) fn unless_snapshot(stored: TaggedEvent) -> Option<Self> {
+        let is_snapshot = stored.event_name == snapshot::EVENT_NAME
+            && stored.stream_id.starts_with(snapshot::STREAM_PREFIX.as_bytes());
+        (!is_snapshot).then(|| Self::new(stored))
+    }
+}
+
+pub(super) fn decode<E>(
+    codec: &dyn Codec<E>,
+    events: Vec<RawEvent>,
+) -> Result<Vec<Event<E>>, Error> {
+    let mut decoded = Vec::with_capacity(events.len());
+    for raw in events {
+        let data = raw.data.map_or(Ok(None), |payload| codec.decode(&raw.event_type, &payload));
+        decoded.push(Event {
+            data: data.map_err(|error| undecodable(&raw.stream, raw.version, &error))?,
+            event_type: raw.event_type,
+            tags: raw.tags,
+            id: raw.id,
+            stream: raw.stream,
+            version: raw.version,
+            partition: raw.partition,
+            sequence: raw.sequence,
+            time: raw.time,
+            is_erased: raw.is_erased,
+            position: raw.position,
+            delivery: raw.delivery,
+            metadata: raw.metadata,
+        });
+    }
+    Ok(decoded)
+}
+
+/// An event to append, with tags or metadata.
+#[derive(Debug, Clone)]
+pub struct NewEvent<E> {
+    data: E,
+    tags: Vec<String>,
+    pub(super) metadata: Metadata,
+}
+
+impl<E> NewEvent<E> {
+    /// Creates an event without tags or metadata.
+    pub fn new(data: E) -> Self {
+        Self { data, tags: Vec::new(), metadata: Metadata::default() }
+    }
+
+    /// Adds a tag, by which filters and conditions can find the event. An event has at most 64 tags of 1 to 255 bytes.
+    #[must_use]
+    pub fn tag(mut self, tag: impl Into<String>) -> Self {
+        self.tags.push(tag.into());
+        self
+    }
+}
+
+impl<E> From<E> for NewEvent<E> {
+    fn from(data: E) -> Self {
+        Self::new(data)
+    }
+}
+
+/// The metadata of a new event. Without the feature `json`, it is always empty.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Metadata {
+    #[cfg(feature = "json")]
+    pub(super) entries: serde_json::Map<String, serde_json::Value>,
+}
+
+#[cfg(not(feature = "json"))]
+impl Metadata {
+    fn encode(self, _call: &Self) -> Vec<u8> {
+        Vec::new()
+    }
+
+    pub(super) fn is_same(left: &[u8], right: &[u8]) -> bool {
+        left == right
+    }
+}
+
+/// A new event as it is sent.
+#[derive(Debug, Clone)]
+pub(super) struct Encoded {
+    pub(super) stream: String,
+    pub(super) event_type: String,
+    pub(super) payload: Vec<u8>,
+    pub(super) metadata: Vec<u8>,
+    pub(super) tags: Vec<String>,
+}
+
+pub(super) fn encode<E>(
+    codec: &dyn Codec<E>,
+    stream: &str,
+    events: impl IntoIterator<Item: Into<NewEvent<E>>>,
+    call: &Metadata,
+) -> Result<Vec<Encoded>, Error> {
+    let mut encoded = Vec::new();
+    for event in events {
+        let NewEvent { data, tags, metadata } = event.into();
+        let (event_type, payload) = codec
+            .encode(&data)
+            .map_err(|error| Error::invalid(format!("failed to encode an event: {error}")))?;
+        let metadata = metadata.encode(call);
+        encoded.push(Encoded { stream: stream.to_owned(), event_type, payload, metadata, tags });
+    }
+    Ok(encoded)
+}

@@ -1,0 +1,49 @@
+//! Translates filters to the arguments of a command.
+
+use sierradb_protocol::{Filter, Selector};
+
+use super::error::Error;
+
+pub(super) type Arguments = Vec<Vec<u8>>;
+
+/// Returns the arguments for a read or a group.
+pub(super) fn arguments(filter: &Filter) -> Result<Arguments, Error> {
+    if filter.omits_payload {
+        return Err(Error::invalid(
+            "a store decodes payloads: remove without_payload from the filter",
+        ));
+    }
+    let mut words = alternatives(filter).join(&b"OR".to_vec());
+    if let Some(since_ms) = filter.since_ms {
+        words.extend(["SINCE".into(), since_ms.to_string().into()]);
+    }
+    Ok(words)
+}
+
+/// Returns the arguments of one `CHECK` for each alternative.
+pub(super) fn conditions(filter: &Filter) -> Result<Vec<Arguments>, Error> {
+    if filter.omits_payload || filter.since_ms.is_some() {
+        return Err(Error::invalid(
+            "a condition cannot have since or without_payload: remove it from the filter",
+        ));
+    }
+    Ok(alternatives(filter))
+}
+
+/// A filter that matches everything has one alternative without arguments.
+fn alternatives(filter: &Filter) -> Vec<Arguments> {
+    if filter.alternatives.is_empty() || filter.alternatives.iter().any(Selector::is_empty) {
+        return vec![Vec::new()];
+    }
+    let encode = |it: &Selector| {
+        let mut words = Vec::new();
+        for (keyword, values) in [("NAME", &it.names), ("PREFIX", &it.prefixes), ("TAG", &it.tags)]
+        {
+            for value in values {
+                words.extend([keyword.into(), value.to_vec()]);
+            }
+        }
+        words
+    };
+    filter.alternatives.iter().map(encode).collect()
+}

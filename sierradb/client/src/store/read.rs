@@ -1,0 +1,269 @@
+//! Pages through a stream or through all events.
+//!
+//! A reader advances only after it has decoded a page, so a failed or cancelled read can be continued.
+
+use std::collections::VecDeque;
+
+use sierradb_protocol::reply::{Fields, TaggedBatch, TaggedEvent, read_positioned};
+use sierradb_protocol::{Filter, Position, Value};
+use uuid::Uuid;
+
+use super::Store;
+use super::error::Error;
+use super::event::{self, Event, RawEvent};
+use super::filter;
+use super::limits::{BLOCK, PAGE_EVENTS, POLL};
+use super::session::{Boxed, Scope, Sending, words};
+use crate::ambient;
+use crate::group::milliseconds;
+
+/// `EREAD` takes these words for options instead of streams.
+const EREAD_KEYWORDS: [&str; 5] = ["FROM", "COUNT", "BYTES", "BLOCK", "PARTITION_KEY"];
+
+/// Returns the events of [`Store::read`] or [`Store::read_all`], and passes trimmed ones silently.
+///
+/// Nothing is sent until the first call. A call that fails or is cancelled loses no events, and can be repeated.
+#[derive(Debug)]
+#[must_use = "a reader sends nothing until it is asked for events"]
+pub struct Reader<E> {
+    store: Store<E>,
+    pager: Pager,
+    events: VecDeque<Event<E>>,
+}
+
+impl<E> Reader<E> {
+    pub(super) fn of_stream(store: &Store<E>, stream: &str, options: ReadOptions) -> Self {
+        Self::new(store, Source::Stream(stream.to_owned()), options.0)
+    }
+
+    pub(super) fn of_all(store: &Store<E>, options: ReadAllOptions) -> Self {
+        Self::new(store, Source::All(options.filter), options.progress)
+    }
+
+    fn new(store: &Store<E>, source: Source, progress: Progress) -> Self {
+        Self { store: store.clone(), pager: Pager { source, progress }, events: VecDeque::new() }
+    }
+
+    /// Returns the next event, or `None` at the end.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`next_page`](Self::next_page).
+    pub async fn next(&mut self) -> Result<Option<Event<E>>, Error> {
+        self.fill().await?;
+        Ok(self.events.pop_front())
+    }
+
+    /// Returns one or more events, or `None` at the end. The pages of a forward [`Store::read_all`] end at transaction
+    /// boundaries.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the options are invalid, the request fails, or an event of the page cannot be decoded.
+    pub async fn next_page(&mut self) -> Result<Option<Vec<Event<E>>>, Error> {
+        self.fill().await?;
+        Ok((!self.events.is_empty()).then(|| std::mem::take(&mut self.events).into()))
+    }
+
+    async fn fill(&mut self) -> Result<(), Error> {
+        while self.events.is_empty()
+            && (self.pager.progress.follows || !self.pager.progress.is_at_end)
+        {
+            let (events, progress) = self.pager.fetch(&self.store.scope).await?;
+            self.events = event::decode(&*self.store.codec, events)?.into();
+            self.pager.progress = progress;
+        }
+        Ok(())
+    }
+}
+
+/// The options of [`Store::read`].
+#[derive(Debug, Clone, Default)]
+#[must_use]
+pub struct ReadOptions(Progress);
+
+impl ReadOptions {
+    /// Reads from the first event to the last.
+    pub fn new() -> Self {
+        Self::default()
+    }
+
+    /// Starts at this version, inclusive.
+    pub fn start(self, version: u64) -> Self {
+        Self(Progress { cursor: Some(version.to_string()), ..self.0 })
+    }
+
+    /// Reads towards the first event, by default from the last.
+    pub fn backward(self) -> Self {
+        Self(Progress { is_backward: true, ..self.0 })
+    }
+
+    /// Waits for new events. The read cannot be backward, or start beyond the stream's next version.
+    pub fn follow(self) -> Self {
+        Self(Progress { follows: true, ..self.0 })
+    }
+}
+
+/// The options of [`Store::read_all`].
+#[derive(Debug, Clone, Default)]
+#[must_use]
+pub struct ReadAllOptions {
+    filter: Filter,
+    progress: Progress,
+}
+
+impl ReadAllOptions {
+    /// Reads from the first event to the last.
+    pub fn new() -> Self {
+        Self::default()
+    }
+
+    /// Reads only the events that match a [`Filter`] or a single [`Selector`](super::Selector).
+    pub fn filter(self, filter: impl Into<Filter>) -> Self {
+        Self { filter: filter.into(), ..self }
+    }
+
+    /// Starts after this position, or before it in a backward read. `None` selects the default.
+    pub fn after(mut self, position: impl Into<Option<Position>>) -> Self {
+        self.progress.cursor = position.into().map(|it| it.to_string());
+        self
+    }
+
+    /// Starts after the events that exist when the reader sends its first request.
+    pub fn after_latest(mut self) -> Self {
+        self.progress.cursor = Some("LATEST".to_owned());
+        self
+    }
+
+    /// Reads towards the first event, by default from the last.
+    pub fn backward(mut self) -> Self {
+        self.progress.is_backward = true;
+        self
+    }
+
+    /// Waits for new events. The read cannot be backward.
+    pub fn follow(mut self) -> Self {
+        self.progress.follows = true;
+        self
+    }
+}
+
+#[derive(Debug)]
+struct Pager {
+    source: Source,
+    progress: Progress,
+}
+
+#[derive(Debug)]
+enum Source {
+    Stream(String),
+    All(Filter),
+}
+
+impl Pager {
+    /// Returns the next page, which can be empty, and the progress after it.
+    fn fetch<'a>(
+        &'a self,
+        scope: &'a Scope,
+    ) -> Boxed<'a, Result<(Vec<RawEvent>, Progress), Error>> {
+        Box::pin(async move {
+            let mut progress = self.progress.clone();
+            if progress.is_backward && progress.follows {
+                return Err(Error::invalid(
+                    "a read cannot follow new events backward: choose one of the two",
+                ));
+            }
+            let events = match &self.source {
+                Source::Stream(stream) => progress.read_stream(scope, stream).await?,
+                Source::All(filter) => progress.read_all(scope, filter).await?,
+            };
+            Ok((events, progress))
+        })
+    }
+}
+
+#[derive(Debug, Clone, Default)]
+struct Progress {
+    /// The argument with which the next request starts.
+    cursor: Option<String>,
+    is_backward: bool,
+    follows: bool,
+    is_at_end: bool,
+    /// `EREAD` needs the UUID of a key, which the server reveals once the stream exists.
+    partition_key: Option<Uuid>,
+}
+
+impl Progress {
+    async fn read_stream(&mut self, scope: &Scope, stream: &str) -> Result<Vec<RawEvent>, Error> {
+        if self.is_at_end {
+            self.wait_for_stream(scope, stream).await?;
+        }
+        let range = match (self.is_backward, self.cursor.as_deref()) {
+            (true, start) => vec!["-", start.unwrap_or("+"), "REV"],
+            (false, start) => vec![start.unwrap_or("0"), "+"],
+        };
+        let reply = scope
+            .session
+            .request(words!["ESCAN", stream, range, scope.key_words(), "COUNT", PAGE_EVENTS])
+            .await?;
+        if self.follows
+            && let Ok(next) = Fields::of(&reply)?.get("ahead").and_then(Value::number::<u64>)
+        {
+            return Err(Error::invalid(format!(
+                "the next version of stream {stream:?} is {next}, so following it from a later one would skip events: check where the start comes from"
+            )));
+        }
+        let page = TaggedBatch::read(&reply)?;
+        self.is_at_end = !page.has_more;
+        if let Some(last) = page.events.last() {
+            match last.stream_version.checked_add_signed(if self.is_backward { -1 } else { 1 }) {
+                Some(next) => self.cursor = Some(next.to_string()),
+                None => self.is_at_end = true,
+            }
+        }
+        Ok(page.events.into_iter().map(RawEvent::new).collect())
+    }
+
+    async fn wait_for_stream(&mut self, scope: &Scope, stream: &str) -> Result<(), Error> {
+        let mut can_block = !EREAD_KEYWORDS.iter().any(|it| it.eq_ignore_ascii_case(stream));
+        if scope.key.is_some() && self.partition_key.is_none() {
+            match scope.session.request(words!["ESINFO", stream, scope.key_words()]).await? {
+                Value::Null => can_block = false,
+                info => self.partition_key = Some(Fields::of(&info)?.get("partition_key")?.uuid()?),
+            }
+        }
+        if !can_block {
+            ambient::sleep(POLL).await;
+            return Ok(());
+        }
+        let key = self.partition_key.map(|it| ("PARTITION_KEY", it.to_string()));
+        let mut words =
+            words!["EREAD", "STREAMS", stream, key, "FROM", self.cursor.as_deref().unwrap_or("0")];
+        words.arg(("COUNT", "1", "BLOCK", milliseconds(BLOCK)));
+        scope.session.send(words, Sending::waiting(BLOCK)).await.map(drop)
+    }
+
+    async fn read_all(&mut self, scope: &Scope, filter: &Filter) -> Result<Vec<RawEvent>, Error> {
+        let (start, order) = if self.is_backward { ("LATEST", "REV") } else { ("0", "WHOLE") };
+        let cursor = self.cursor.as_deref().unwrap_or(start);
+        let mut words = words!["EALL", cursor, "ORDERED", "WITHPOSITION", order];
+        words.arg((filter::arguments(filter)?, "COUNT", PAGE_EVENTS));
+        let mut how = Sending::default();
+        // The first request never blocks, because its retry would give `LATEST` another meaning.
+        if self.is_at_end {
+            words.arg(("BLOCK", milliseconds(BLOCK)));
+            how = Sending::waiting(BLOCK);
+        }
+        let reply = scope.session.send(words, how).await?;
+        let (page, mut events) = (Fields::of(&reply)?, Vec::new());
+        for map in page.get("events")?.items()? {
+            if let Some(event) = RawEvent::unless_snapshot(TaggedEvent::read(map)?) {
+                events.push(Event { position: read_positioned(map)?, ..event });
+            }
+        }
+        scope.session.observe(events.iter().filter_map(|it| it.position).max());
+        self.cursor = Some(page.get("cursor")?.text()?.to_owned());
+        self.is_at_end = !page.get("has_more")?.boolean()?;
+        Ok(events)
+    }
+}

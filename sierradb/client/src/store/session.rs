@@ -1,0 +1,330 @@
+//! Sends the requests of a store over the connections of a [`SierraClient`], and retries them.
+//!
+//! Requests are built as words, because most command types hold a key as a UUID, which depends on the server's key rule.
+
+use std::fmt;
+use std::pin::Pin;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use redis::Cmd;
+use sierradb_protocol::reply::Fields;
+use sierradb_protocol::{ErrorCode, Position, Value};
+use tokio::sync::{OnceCell, Semaphore, SetOnce};
+use uuid::Uuid;
+
+use super::error::Error;
+use super::event::Metadata;
+use super::limits::{ATTEMPTS_PER_TIMEOUT, DEDICATED_CONNECTIONS_MAX, RETRY_PAUSE_MIN};
+use super::options::{Hooks, Options};
+use super::worker::Workers;
+use crate::ambient::{Attempts, within};
+use crate::client::SierraClient;
+use crate::error::ClientError;
+
+/// The commands that would change a connection for later requests.
+const STATEFUL: [&str; 12] = [
+    "AUTH",
+    "HELLO",
+    "RESET",
+    "QUIT",
+    "MULTI",
+    "ESUB",
+    "EPSUB",
+    "SUBSCRIBE",
+    "PSUBSCRIBE",
+    "UNSUBSCRIBE",
+    "PUNSUBSCRIBE",
+    "CLIENT REPLY",
+];
+
+/// Builds a request. An option, tuple or list stands for the words in it.
+macro_rules! words {
+    ($($word:expr),+ $(,)?) => {{
+        let mut words = redis::Cmd::new();
+        $(words.arg($word);)+
+        words
+    }};
+}
+pub(super) use words;
+
+/// A boxed future is compiled once in this crate, instead of in each crate that awaits it.
+pub(crate) type Boxed<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
+
+/// The state that a store shares with its clones, readers, groups and workers.
+pub(super) struct Session {
+    client: SierraClient,
+    timeout: Duration,
+    pub(super) database_id: Uuid,
+    pub(super) hooks: Hooks,
+    pub(super) workers: Workers,
+    /// The highest position seen, which later writes follow.
+    position: Mutex<Option<Position>>,
+    is_single: OnceCell<bool>,
+    dedicated: Semaphore,
+    closed: Signal,
+}
+
+/// How a request is sent. By default, it is retried on the shared connection for the store's timeout.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Sending<'a> {
+    pub(super) route: Route<'a>,
+    /// How much longer than usual the reply may take.
+    pub(super) block: Duration,
+    pub(super) timeout: Option<Duration>,
+    pub(super) write_id: Option<&'a str>,
+    /// Whether only the connecting is retried.
+    pub(super) is_once: bool,
+}
+
+#[derive(Clone, Copy, Default)]
+pub(super) enum Route<'a> {
+    #[default]
+    Shared,
+    Dedicated,
+    /// A dedicated connection for a read that ends when the store is closed.
+    Waiting,
+    /// A dedicated connection outside the limit, so that busy handlers cannot cost a worker its lease. The signal ends
+    /// the retries.
+    Worker(&'a Signal),
+}
+
+impl Sending<'_> {
+    pub(super) fn waiting(block: Duration) -> Self {
+        Self { route: Route::Waiting, block, ..Self::default() }
+    }
+}
+
+impl Session {
+    pub(super) async fn open(options: Options) -> Result<Arc<Self>, Error> {
+        let mut session = Self {
+            client: options.client()?,
+            timeout: options.timeout,
+            database_id: Uuid::nil(),
+            hooks: options.hooks,
+            workers: Workers::new(),
+            position: Mutex::default(),
+            is_single: OnceCell::new(),
+            dedicated: Semaphore::new(DEDICATED_CONNECTIONS_MAX),
+            closed: Signal::default(),
+        };
+        // Unlike `PING`, this needs no permission.
+        let hello = session.request(words!["HELLO", "3"]).await?;
+        session.database_id = Fields::of(&hello)?.get("database_id")?.uuid()?;
+        Ok(Arc::new(session))
+    }
+
+    /// Stops the workers first, because their handlers may still need the store.
+    pub(super) async fn close(&self) -> Result<(), Error> {
+        let stopped = self.workers.stop().await;
+        self.closed.set();
+        self.client.disconnect().await;
+        stopped
+    }
+
+    pub(super) fn check_open(&self) -> Result<(), Error> {
+        if self.closed.is_set() { Err(Error::closed()) } else { Ok(()) }
+    }
+
+    pub(super) fn position(&self) -> Option<Position> {
+        *lock(&self.position)
+    }
+
+    pub(super) fn observe(&self, position: Option<Position>) {
+        let mut highest = lock(&self.position);
+        *highest = position.max(*highest);
+    }
+
+    /// Returns the metadata for all events of one call.
+    pub(super) fn call_metadata(&self) -> Metadata {
+        self.hooks.metadata.as_ref().map(|hook| hook()).unwrap_or_default()
+    }
+
+    pub(super) async fn is_single(&self) -> Result<bool, Error> {
+        if let Some(is_single) = self.is_single.get() {
+            return Ok(*is_single);
+        }
+        let info = match self.request(words!["INFO", "server"]).await {
+            Err(Error::Denied { message, code }) => {
+                let message =
+                    format!("failed to read the key rule ({message}): use store.keyed(name)");
+                return Err(Error::Denied { message, code });
+            }
+            info => info?,
+        };
+        let is_single = info.text()?.lines().any(|line| line == "key_rule:single");
+        Ok(*self.is_single.get_or_init(|| std::future::ready(is_single)).await)
+    }
+
+    pub(super) async fn call(&self, words: Vec<Vec<u8>>) -> Result<Value, Error> {
+        if words.first().is_none_or(|name| name.is_empty() || name.contains(&b' ')) {
+            return Err(Error::invalid(
+                "pass the command's name, and then each of its arguments separately",
+            ));
+        }
+        let is_sent = |name: &&str| {
+            name.split(' ').enumerate().all(|(at, part)| {
+                words.get(at).is_some_and(|it| it.eq_ignore_ascii_case(part.as_bytes()))
+            })
+        };
+        if let Some(name) = STATEFUL.into_iter().find(is_sent) {
+            return Err(Error::invalid(format!(
+                "{name} would change a shared connection: use the redis crate for it"
+            )));
+        }
+        self.send(
+            words![words],
+            Sending { route: Route::Dedicated, is_once: true, ..Sending::default() },
+        )
+        .await
+    }
+
+    pub(super) fn request(&self, words: Cmd) -> Boxed<'_, Result<Value, Error>> {
+        self.send(words, Sending::default())
+    }
+
+    /// Sends a request until it gets a final reply.
+    pub(super) fn send<'a>(
+        &'a self,
+        words: Cmd,
+        how: Sending<'a>,
+    ) -> Boxed<'a, Result<Value, Error>> {
+        Box::pin(async move {
+            let mut may_be_stored = false;
+            let retried = self.retry(&words, how, &mut may_be_stored);
+            let reply = match how.route {
+                Route::Waiting => self.closed.interrupt(retried).await.flatten(),
+                Route::Shared | Route::Dedicated | Route::Worker(_) => retried.await,
+            };
+            if self.closed.is_set() {
+                self.client.disconnect().await;
+            }
+            reply.map_err(|error| match how.write_id {
+                Some(id) if may_be_stored && !error.refuses_every_attempt() => {
+                    error.into_unknown(id)
+                }
+                _ => error,
+            })
+        })
+    }
+
+    async fn retry(
+        &self,
+        words: &Cmd,
+        how: Sending<'_>,
+        may_be_stored: &mut bool,
+    ) -> Result<Value, Error> {
+        let timeout = how.timeout.unwrap_or(self.timeout);
+        let mut attempts = Attempts::starting_now(timeout, RETRY_PAUSE_MIN);
+        let (stop, _permit) = match how.route {
+            Route::Shared => (&self.closed, None),
+            Route::Worker(stopping) => (stopping, None),
+            Route::Dedicated | Route::Waiting => {
+                match within(timeout, self.dedicated.acquire()).await {
+                    Ok(permit) => (&self.closed, Some(permit)),
+                    Err(_) => {
+                        return Err(Error::unavailable(
+                            "all connections stayed busy: follow or wait in fewer places at once",
+                        ));
+                    }
+                }
+            }
+        };
+        loop {
+            let error = match self.attempt(words, how, attempts.left()).await {
+                Ok(Err(error)) if error.is_temporary() && !how.is_once => error,
+                Err(error) if error.is_temporary() => error,
+                reply => return reply.flatten(),
+            };
+            *may_be_stored |= matches!(error, Error::OutcomeUnknown { .. });
+            if !stop.interrupt(attempts.next()).await? {
+                let message = format!("the request failed for {timeout:?}: {error}");
+                return Err(Error::Unavailable { message, code: error.code() });
+            }
+            tracing::debug!(%error, "retrying a request");
+        }
+    }
+
+    /// Sends a request once. The outer error means that it was not sent.
+    async fn attempt(
+        &self,
+        words: &Cmd,
+        how: Sending<'_>,
+        left: Duration,
+    ) -> Result<Result<Value, Error>, Error> {
+        let client = &self.client;
+        let is_shared = matches!(how.route, Route::Shared);
+        let patience = self.timeout / ATTEMPTS_PER_TIMEOUT;
+        let connect = async {
+            if is_shared { client.connection().await } else { client.dedicated_connection().await }
+        };
+        // Requests take turns to open the shared connection, so the timeout of each turn does not bound this wait.
+        let connected =
+            self.closed.interrupt(within(left.saturating_add(patience), connect)).await?;
+        let mut connection = connected
+            .map_err(|error| Error::unavailable(format!("failed to connect: {error}")))?
+            .map_err(Error::before_sending)?;
+        let reply = connection.send(words, patience.saturating_add(how.block)).await;
+        // The server closes the connection after some errors with the code `ERR`.
+        if let Err(ClientError::Connection(_) | ClientError::Refused { code: ErrorCode::Err, .. }) =
+            reply
+        {
+            connection.retire();
+        }
+        let reply = reply.map_err(Error::after_sending);
+        if reply.as_ref().is_err_and(Error::is_temporary) {
+            client.leave(connection.node);
+        }
+        if !is_shared && !connection.is_retired() {
+            client.keep(connection).await;
+        }
+        Ok(reply)
+    }
+}
+
+impl fmt::Debug for Session {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.client.fmt(formatter)
+    }
+}
+
+/// A session, and the key of a keyed store.
+#[derive(Debug, Clone)]
+pub(crate) struct Scope {
+    pub(super) session: Arc<Session>,
+    pub(super) key: Option<Arc<str>>,
+}
+
+impl Scope {
+    pub(super) fn key_words(&self) -> Option<(&str, &str)> {
+        self.key.as_deref().map(|key| ("KEY", key))
+    }
+}
+
+/// A flag that stays set, and for which tasks can wait.
+#[derive(Debug, Default)]
+pub(super) struct Signal(SetOnce<()>);
+
+impl Signal {
+    pub(super) fn set(&self) {
+        // An error only means that it was set before.
+        self.0.set(()).unwrap_or_default();
+    }
+
+    pub(super) fn is_set(&self) -> bool {
+        self.0.initialized()
+    }
+
+    /// Runs `work`, but drops it and fails with [`Error::Closed`] once the flag is set.
+    async fn interrupt<T>(&self, work: impl Future<Output = T>) -> Result<T, Error> {
+        tokio::select! {
+            biased; // no work begins after the flag is set
+            () = self.0.wait() => Err(Error::closed()),
+            output = work => Ok(output),
+        }
+    }
+}
+
+pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

@@ -1,0 +1,330 @@
+//! Runs a decision, and stores its events only if everything that it has read is unchanged.
+//!
+//! `decide` owns its [`Transaction`], because a closure whose future borrows an argument cannot be required to be `Send`.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use sierradb_protocol::reply::{FoundEvents, ReplyError, read_position};
+use sierradb_protocol::{ErrorCode, Filter};
+
+use super::Store;
+use super::error::Error;
+use super::event::{self, Encoded, Event, Metadata, NewEvent, RawEvent};
+use super::filter::{self, Arguments};
+use super::limits::{CONFLICT_RETRIES_MAX, PAGE_EVENTS};
+use super::model::Model;
+use super::session::{Boxed, Scope, lock, words};
+use super::write::{Receipt, expecting, stream_check, write, write_id, written};
+use crate::ambient::Attempts;
+
+/// One run of the `decide` of [`Store::transact`]. Its calls fail with [`Error::Invalid`] once `decide` has returned.
+///
+/// The write has one condition for each loaded stream and each distinct selector, and at most 64.
+#[derive(Debug)]
+pub struct Transaction<E> {
+    store: Store<E>,
+    metadata: Metadata,
+    decision: Arc<Mutex<Option<Decision>>>,
+}
+
+impl<E> Transaction<E> {
+    /// Returns the state of a stream, including the events that this transaction has appended to it. The write requires
+    /// that the stream is unchanged.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`Store::load`].
+    pub async fn load<S>(&self, model: &Model<S, E>, stream: &str) -> Result<S, Error> {
+        self.record(|it| it.name(stream))?;
+        let (mut state, version) =
+            model.load(&self.store, stream).await.inspect_err(|error| self.note(error))?;
+        for event in self.record(|it| it.loaded(stream, version))? {
+            state = model
+                .apply(&*self.store.codec, state, &event.event_type, &event.payload)
+                .map_err(|error| {
+                    Error::invalid(format!("the codec cannot decode its own event: {error}"))
+                })?;
+        }
+        Ok(state)
+    }
+
+    /// Returns the key's matching events, without those of this transaction, snapshots and trimmed ones. The write
+    /// requires that no later event matches.
+    ///
+    /// # Errors
+    ///
+    /// Fails unless the store is [keyed](Store::keyed) or the key rule is `single`.
+    pub async fn query(&self, filter: impl Into<Filter>) -> Result<Vec<Event<E>>, Error> {
+        let filter = filter.into();
+        let (conditions, arguments) = (filter::conditions(&filter)?, filter::arguments(&filter)?);
+        let (events, end) =
+            search(&self.store.scope, &arguments, 0).await.inspect_err(|error| self.note(error))?;
+        self.record(|it| it.queried(conditions, end))?;
+        event::decode(&*self.store.codec, events)
+    }
+
+    /// Makes the write require that no event of the key matches. Like [`query`](Self::query), it needs one key.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the filter matches everything, or has more than selectors.
+    pub fn require_none(&self, filter: impl Into<Filter>) -> Result<(), Error> {
+        let conditions = filter::conditions(&filter.into())?;
+        if conditions.iter().any(Vec::is_empty) {
+            return Err(Error::invalid("require_none needs a filter, such as a tag"));
+        }
+        self.record(|it| it.forbidden.extend(conditions))
+    }
+
+    /// Adds events to the write. Each is an `E` or a [`NewEvent`].
+    ///
+    /// # Errors
+    ///
+    /// Fails if an event cannot be encoded.
+    pub fn append(
+        &self,
+        stream: &str,
+        events: impl IntoIterator<Item: Into<NewEvent<E>>>,
+    ) -> Result<(), Error> {
+        self.record(|it| it.name(stream))?;
+        let events = event::encode(&*self.store.codec, stream, events, &self.metadata)?;
+        self.record(|it| it.events.extend(events))
+    }
+
+    fn record<T>(&self, change: impl FnOnce(&mut Decision) -> T) -> Result<T, Error> {
+        let over = || Error::invalid("the transaction is over: use it only until decide returns");
+        lock(&self.decision).as_mut().map(change).ok_or_else(over)
+    }
+
+    /// Remembers an outage, which cannot be recognised in the application's error type.
+    fn note(&self, error: &Error) {
+        if let Some(decision) = &mut *lock(&self.decision) {
+            decision.had_outage |= matches!(
+                error,
+                Error::Unavailable { .. } | Error::DatabaseChanged { .. } | Error::Closed { .. }
+            );
+        }
+    }
+}
+
+/// What one run of `decide` has read and appended.
+#[derive(Debug, Default)]
+struct Decision {
+    versions: BTreeMap<String, Option<u64>>,
+    /// The sequence at which the read of each selector ended.
+    queries: BTreeMap<Arguments, u64>,
+    forbidden: Vec<Arguments>,
+    events: Vec<Encoded>,
+    first_stream: Option<String>,
+    read_count: usize,
+    had_outage: bool,
+}
+
+impl Decision {
+    fn name(&mut self, stream: &str) {
+        self.first_stream.get_or_insert_with(|| stream.to_owned());
+    }
+
+    /// Returns the events that were appended to the stream.
+    fn loaded(&mut self, stream: &str, version: Option<u64>) -> Vec<Encoded> {
+        self.read_count += 1;
+        // If two loads disagree, the older version makes the decision run again.
+        let known = self.versions.entry(stream.to_owned()).or_insert(version);
+        *known = version.min(*known);
+        self.events.iter().filter(|it| it.stream == stream).cloned().collect()
+    }
+
+    fn queried(&mut self, selectors: Vec<Arguments>, end: u64) {
+        self.read_count += 1;
+        for selector in selectors {
+            let known = self.queries.entry(selector).or_insert(end);
+            *known = end.min(*known);
+        }
+    }
+
+    fn checks(&self) -> Arguments {
+        let mut checks = Vec::new();
+        for (stream, version) in &self.versions {
+            checks.extend(stream_check(stream, expecting(*version)));
+        }
+        let mut selectors = self.queries.clone();
+        selectors.extend(self.forbidden.iter().map(|it| (it.clone(), 0)));
+        for (selector, start) in selectors {
+            checks.push("CHECK".into());
+            checks.extend(selector);
+            checks.extend(["FROM".into(), start.to_string().into()]);
+        }
+        checks
+    }
+
+    /// Reads again, and returns a conflict for the first change. Without one, all reads were true at the time of the last.
+    async fn find_change(&self, scope: &Scope) -> Result<Option<Error>, Error> {
+        for (stream, version) in &self.versions {
+            let actual = read_position(
+                &scope.session.request(words!["ESVER", stream, scope.key_words()]).await?,
+            )?;
+            if actual != *version {
+                let message = format!("stream {stream:?} has changed during the decision");
+                return Ok(Some(Error::wrong_version(
+                    message,
+                    stream,
+                    expecting(*version),
+                    actual.into(),
+                )));
+            }
+        }
+        for (selector, start) in &self.queries {
+            if let Some(event) = search(scope, selector, *start).await?.0.first() {
+                let message = "the result of a query has changed during the decision".to_owned();
+                return Ok(Some(Error::broken_condition(message, Some(event.sequence))));
+            }
+        }
+        Ok(None)
+    }
+}
+
+/// One call of `transact`. The caller runs `decide` between `begin` and `finish`, so that a blocking `decide` runs outside
+/// the runtime.
+pub(crate) struct Transacting<'a> {
+    scope: &'a Scope,
+    id: String,
+    is_id_given: bool,
+    /// All streams of a write have the same key, so any of them finds its id.
+    stream: Option<String>,
+    metadata: Metadata,
+    decision: Arc<Mutex<Option<Decision>>>,
+    conflicts: u32,
+    backoff: Attempts,
+}
+
+pub(crate) enum Outcome {
+    Stored(Receipt),
+    /// The result is the error of `decide`, or else this empty receipt.
+    NothingStored(Receipt),
+    RunAgain,
+}
+
+impl<'a> Transacting<'a> {
+    pub(crate) fn new(scope: &'a Scope, id: Option<&str>) -> Result<Self, Error> {
+        scope.session.check_open()?;
+        Ok(Self {
+            scope,
+            id: write_id(id)?,
+            is_id_given: id.is_some(),
+            stream: None,
+            metadata: scope.session.call_metadata(),
+            decision: Arc::default(),
+            conflicts: 0,
+            backoff: Attempts::new(Duration::MAX),
+        })
+    }
+
+    pub(crate) fn begin<E>(&mut self, store: &Store<E>) -> Transaction<E> {
+        self.decision = Arc::new(Mutex::new(Some(Decision::default())));
+        Transaction {
+            store: store.clone(),
+            metadata: self.metadata.clone(),
+            decision: Arc::clone(&self.decision),
+        }
+    }
+
+    pub(crate) fn finish(&mut self, has_succeeded: bool) -> Boxed<'_, Result<Outcome, Error>> {
+        let mut decision = lock(&self.decision).take().expect("each finish follows a begin");
+        self.stream = decision.first_stream.take().or(self.stream.take());
+        Box::pin(async move {
+            if has_succeeded && !decision.events.is_empty() {
+                return self.commit(&decision).await;
+            }
+            if has_succeeded || !decision.had_outage {
+                if let Some(receipt) = self.earlier_write().await? {
+                    return Ok(Outcome::Stored(receipt));
+                }
+                // Several reads can show a state that never existed, such as half of a transfer.
+                if decision.read_count > 1
+                    && let Some(conflict) = decision.find_change(self.scope).await?
+                {
+                    return self.run_again(conflict).await;
+                }
+            }
+            Ok(Outcome::NothingStored(Receipt { id: self.id.clone(), ..Receipt::default() }))
+        })
+    }
+
+    async fn commit(&mut self, decision: &Decision) -> Result<Outcome, Error> {
+        let (scope, forbids) = (self.scope, !decision.forbidden.is_empty());
+        if forbids {
+            search_key(scope).await?;
+        }
+        match write(scope, &self.id, decision.checks(), &decision.events, None).await {
+            Err(error @ Error::DuplicateId { .. }) => {
+                written(scope, &self.id, self.stream.as_deref())
+                    .await?
+                    .map(Outcome::Stored)
+                    .ok_or(error)
+            }
+            Err(conflict @ Error::Conflict { sequence, .. }) => {
+                // With unchanged reads, another run would break `require_none` again.
+                if forbids && sequence.is_some() && decision.find_change(scope).await?.is_none() {
+                    return Err(conflict);
+                }
+                self.run_again(conflict).await
+            }
+            outcome => outcome.map(Outcome::Stored),
+        }
+    }
+
+    async fn earlier_write(&self) -> Result<Option<Receipt>, Error> {
+        if !self.is_id_given {
+            return Ok(None);
+        }
+        match written(self.scope, &self.id, self.stream.as_deref()).await {
+            // The decision named no stream or an invalid one, so there is no key to search. It must still report its own
+            // error.
+            Err(error)
+                if self.scope.key.is_none() && error.code() == Some(ErrorCode::InvalidArg) =>
+            {
+                Ok(None)
+            }
+            found => found,
+        }
+    }
+
+    async fn run_again(&mut self, conflict: Error) -> Result<Outcome, Error> {
+        self.conflicts += 1;
+        if self.conflicts > CONFLICT_RETRIES_MAX {
+            return Err(conflict);
+        }
+        self.backoff.next().await;
+        self.scope.session.check_open().map(|()| Outcome::RunAgain)
+    }
+}
+
+/// Returns the key's matching events from the sequence `next` on, and the sequence at which the read ended.
+async fn search(
+    scope: &Scope,
+    filter: &Arguments,
+    mut next: u64,
+) -> Result<(Vec<RawEvent>, u64), Error> {
+    let (key, mut events) = (search_key(scope).await?, Vec::new());
+    loop {
+        let words = words!["EREAD", "KEY", key, "FROM", next, filter, "COUNT", PAGE_EVENTS];
+        let page = FoundEvents::read(&scope.session.request(words).await?)?;
+        events.extend(page.events.into_iter().filter_map(RawEvent::unless_snapshot));
+        next = page.next.first().ok_or(ReplyError::Missing { name: "next" })?.1;
+        if !page.has_more {
+            return Ok((events, next));
+        }
+    }
+}
+
+async fn search_key(scope: &Scope) -> Result<&str, Error> {
+    if scope.key.is_none() && !scope.session.is_single().await? {
+        return Err(Error::invalid(
+            "query and require_none search one key: use store.keyed(name), or a database created with --key-rule single",
+        ));
+    }
+    // Under that rule, every name gives the same key.
+    Ok(scope.key.as_deref().unwrap_or("single"))
+}

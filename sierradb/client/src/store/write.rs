@@ -1,0 +1,187 @@
+//! Stores events under a write id, and finds the writes of earlier calls.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use sierradb_protocol::limits::WRITE_ID_MAX_BYTES;
+use sierradb_protocol::reply::{TaggedBatch, Written, read_positioned};
+use sierradb_protocol::{ExpectedVersion, PartitionId, Position, Value};
+
+use super::error::Error;
+use super::event::{Encoded, Metadata, RawEvent};
+use super::filter::Arguments;
+use super::limits::SHARED_WRITE_MAX_BYTES;
+use super::session::{Route, Scope, Sending, words};
+use crate::ambient;
+
+/// Describes a write. If a transaction appended nothing, it has only an `id`, which stays unused.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Receipt {
+    /// The write id.
+    pub id: String,
+    /// The version of the last written event of each stream.
+    pub versions: BTreeMap<String, u64>,
+    /// The sequence of the last written event of each stream.
+    pub sequences: BTreeMap<String, u64>,
+    /// The partition of the events.
+    pub partition: Option<PartitionId>,
+    /// The position of the last event. It can be missing for a repeated write.
+    pub position: Option<Position>,
+    /// Whether an earlier call or attempt had stored the write.
+    pub repeated: bool,
+}
+
+/// Tells whether two payloads of one event type have equal data. For example, a hash map has no fixed order.
+type IsSameData<'a> = dyn Fn(&str, &[u8], &[u8]) -> bool + Sync + 'a;
+
+pub(super) fn write_id(given: Option<&str>) -> Result<String, Error> {
+    match given {
+        None => Ok(ambient::random_name()),
+        // The server takes `*` for a write without an id, which a retry would store twice.
+        Some(id) if id != "*" && (1..=WRITE_ID_MAX_BYTES).contains(&id.len()) => Ok(id.to_owned()),
+        Some(_) => Err(Error::invalid("a write id must have 1 to 255 bytes, and cannot be *")),
+    }
+}
+
+pub(super) fn expecting(version: Option<u64>) -> ExpectedVersion {
+    version.map_or(ExpectedVersion::Empty, ExpectedVersion::Exact)
+}
+
+pub(super) fn stream_check(stream: &str, expected: ExpectedVersion) -> Arguments {
+    vec!["CHECK".into(), "STREAM".into(), stream.into(), expected.to_string().into()]
+}
+
+pub(super) async fn write(
+    scope: &Scope,
+    id: &str,
+    checks: Arguments,
+    events: &[Encoded],
+    timeout: Option<Duration>,
+) -> Result<Receipt, Error> {
+    let after = scope.session.position().map(|it| ("AFTER", it.to_string()));
+    let mut words =
+        words!["EWRITE", id, "STRICT", "WITHPOSITION", after, scope.key_words(), checks];
+    let mut bytes = 0;
+    for Encoded { stream, event_type, payload, metadata, tags } in events {
+        words.arg(("EVENT", stream, event_type, "PAYLOAD", payload));
+        words.arg((!metadata.is_empty()).then_some(("METADATA", metadata)));
+        for tag in tags {
+            words.arg(("TAG", tag));
+        }
+        bytes += stream.len() + event_type.len() + payload.len() + metadata.len();
+    }
+    let route = if bytes > SHARED_WRITE_MAX_BYTES { Route::Dedicated } else { Route::Shared };
+    let reply = scope
+        .session
+        .send(words, Sending { route, timeout, write_id: Some(id), ..Sending::default() })
+        .await?;
+    receipt(scope, id, &reply).map_err(|error| error.into_unknown(id))
+}
+
+pub(super) async fn append(
+    scope: &Scope,
+    stream: &str,
+    events: &[Encoded],
+    expect: ExpectedVersion,
+    id: Option<&str>,
+    is_same_data: &IsSameData<'_>,
+) -> Result<Receipt, Error> {
+    let id = write_id(id)?;
+    if events.is_empty() {
+        return Err(Error::invalid("there are no events: append at least one"));
+    }
+    let checks =
+        if expect == ExpectedVersion::Any { Vec::new() } else { stream_check(stream, expect) };
+    let mut message = match write(scope, &id, checks, events, None).await {
+        Err(Error::DuplicateId { message }) => message,
+        outcome => return outcome,
+    };
+    // A repeated call usually has another trace context, which the server takes for content.
+    match find_same(scope, stream, events, &id, is_same_data).await {
+        Ok(Some(receipt)) => return Ok(receipt),
+        Ok(None) => {}
+        Err(Error::Denied { .. }) => {
+            message += "; to ignore trace contexts, the user must be able to read the stream"
+        }
+        Err(error) => return Err(error),
+    }
+    Err(Error::DuplicateId { message })
+}
+
+pub(super) async fn written(
+    scope: &Scope,
+    id: &str,
+    stream: Option<&str>,
+) -> Result<Option<Receipt>, Error> {
+    find(scope, &write_id(Some(id))?, stream)
+        .await?
+        .map(|reply| receipt(scope, id, &reply))
+        .transpose()
+}
+
+async fn find(scope: &Scope, id: &str, stream: Option<&str>) -> Result<Option<Value>, Error> {
+    let key = scope.key_words().or(stream.map(|it| ("KEY", it)));
+    match scope.session.request(words!["EWRITTEN", id, key, "WITHPOSITION"]).await {
+        Ok(Value::Null) => Ok(None),
+        Err(Error::Invalid { message, code }) if key.is_none() => Err(Error::Invalid {
+            message: message + "; pass a stream, or use store.keyed(name)",
+            code,
+        }),
+        reply => reply.map(Some),
+    }
+}
+
+/// Returns the receipt of the write `id` if it has stored these events.
+async fn find_same(
+    scope: &Scope,
+    stream: &str,
+    events: &[Encoded],
+    id: &str,
+    is_same_data: &IsSameData<'_>,
+) -> Result<Option<Receipt>, Error> {
+    let Some(reply) = find(scope, id, Some(stream)).await? else { return Ok(None) };
+    let stored = Written::read(&reply)?.appended.events;
+    if stored.len() != events.len() || stored.iter().any(|it| it.stream_id.as_str() != stream) {
+        return Ok(None);
+    }
+    let mut compared = 0;
+    while let (Some(next), Some(last)) = (stored.get(compared), stored.last()) {
+        let words =
+            words!["ESCAN", stream, next.stream_version, last.stream_version, scope.key_words()];
+        let page = TaggedBatch::read(&scope.session.request(words).await?)?;
+        if page.trimmed > 0 || (page.events.is_empty() && !page.has_more) {
+            return Ok(None);
+        }
+        for (found, event) in page.events.into_iter().zip(events.iter().skip(compared)) {
+            if !is_same(&RawEvent::new(found), event, is_same_data) {
+                return Ok(None);
+            }
+            compared += 1;
+        }
+    }
+    receipt(scope, id, &reply).map(Some)
+}
+
+fn is_same(stored: &RawEvent, event: &Encoded, is_same_data: &IsSameData<'_>) -> bool {
+    // The server does not compare erased content either.
+    stored.event_type == event.event_type
+        && stored.data.as_ref().is_none_or(|payload| {
+            BTreeSet::from_iter(&stored.tags) == BTreeSet::from_iter(&event.tags)
+                && Metadata::is_same(&stored.metadata, &event.metadata)
+                && (*payload == event.payload
+                    || is_same_data(&event.event_type, payload, &event.payload))
+        })
+}
+
+fn receipt(scope: &Scope, id: &str, reply: &Value) -> Result<Receipt, Error> {
+    let (written, position) = (Written::read(reply)?, read_positioned(reply)?);
+    scope.session.observe(position);
+    let (mut versions, mut sequences) = (BTreeMap::new(), BTreeMap::new());
+    for (event, sequence) in written.events.iter().zip(written.first_partition_sequence..) {
+        versions.insert(event.stream_id.as_str().to_owned(), event.stream_version);
+        sequences.insert(event.stream_id.as_str().to_owned(), sequence);
+    }
+    let (partition, repeated) = (Some(written.partition_id), written.repeated);
+    Ok(Receipt { id: id.to_owned(), versions, sequences, partition, position, repeated })
+}
