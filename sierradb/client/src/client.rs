@@ -277,14 +277,21 @@ impl SierraClient {
         }
     }
 
+    pub(crate) async fn close_idle(&self) {
+        self.waiting.lock().await.clear();
+    }
+
     /// Closes the idle connections, and the shared one once its requests have finished.
     pub(crate) async fn disconnect(&self) {
-        self.waiting.lock().await.clear();
+        self.close_idle().await;
         self.shared.link.lock().await.take();
     }
 
     fn is_usable(&self, connection: &Connection) -> bool {
-        !connection.is_retired() && connection.node == self.shared.current.load(Ordering::Relaxed)
+        let is_closed = self.shared.policy.replaces_closed && connection.is_closed();
+        !is_closed
+            && !connection.is_retired()
+            && connection.node == self.shared.current.load(Ordering::Relaxed)
     }
 
     async fn open_watched(&self) -> Result<Connection, ClientError> {

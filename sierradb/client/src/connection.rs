@@ -20,11 +20,12 @@ pub(crate) struct Connection {
     /// The index of its node.
     pub(crate) node: usize,
     liveness: Liveness,
+    is_retired: Arc<AtomicBool>,
 }
 
 impl Connection {
     pub(crate) fn new(redis: MultiplexedConnection, node: usize, liveness: Liveness) -> Self {
-        Self { redis, node, liveness }
+        Self { redis, node, liveness, is_retired: Arc::default() }
     }
 
     pub(crate) async fn send(
@@ -38,14 +39,15 @@ impl Connection {
 
     /// Keeps later requests off this connection. Requests in flight can still get their replies.
     pub(crate) fn retire(&self) {
-        if let Some(is_retired) = self.liveness.0.upgrade() {
-            is_retired.store(true, Ordering::Relaxed);
-        }
+        self.is_retired.store(true, Ordering::Relaxed);
     }
 
-    /// Also returns true if the server has closed the connection, where a write would have an unknown outcome.
     pub(crate) fn is_retired(&self) -> bool {
-        self.liveness.0.upgrade().is_none_or(|is_retired| is_retired.load(Ordering::Relaxed))
+        self.is_retired.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn is_closed(&self) -> bool {
+        self.liveness.0.upgrade().is_none_or(|is_closed| is_closed.load(Ordering::Relaxed))
     }
 }
 
@@ -56,10 +58,10 @@ pub(crate) struct Liveness(Weak<AtomicBool>);
 impl Liveness {
     /// Watches the connection that is opened with the returned configuration, which must be dropped afterwards.
     pub(crate) fn watch(&mut self, config: AsyncConnectionConfig) -> AsyncConnectionConfig {
-        let is_retired = Arc::new(AtomicBool::new(false));
-        self.0 = Arc::downgrade(&is_retired);
+        let is_closed = Arc::new(AtomicBool::new(false));
+        self.0 = Arc::downgrade(&is_closed);
         config.set_push_sender(move |push: redis::PushInfo| {
-            is_retired.fetch_or(push.kind == redis::PushKind::Disconnection, Ordering::Relaxed);
+            is_closed.fetch_or(push.kind == redis::PushKind::Disconnection, Ordering::Relaxed);
             Ok::<(), Infallible>(())
         })
     }
@@ -71,6 +73,9 @@ pub(crate) struct Policy {
     pub(crate) reply_timeout: Duration,
     /// Further dedicated connections are closed after their reply.
     pub(crate) idle_max: usize,
+    /// Whether a connection that the server has closed is replaced before a request, so that a write cannot get an
+    /// unknown outcome from it. Otherwise that request fails, which tells the console to read the user's permissions again.
+    pub(crate) replaces_closed: bool,
     /// Nodes with an older version are skipped.
     pub(crate) version_min: Option<&'static str>,
 }
@@ -81,6 +86,7 @@ impl Default for Policy {
             connect_timeout: CONNECT_TIMEOUT,
             reply_timeout: RESPONSE_TIMEOUT,
             idle_max: 1,
+            replaces_closed: false,
             version_min: None,
         }
     }

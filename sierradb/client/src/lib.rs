@@ -53,6 +53,10 @@
 //! [`SierraClient`] also works with older servers, and has [subscriptions](SubscriptionManager). Its commands are the
 //! methods of the traits `SierraAsyncClientExt`, `SierraAnyCommandExt` and `SierraOperatorExt`, which are supported but
 //! not listed here. Most other types on this page are their arguments and replies.
+#![expect(
+    clippy::disallowed_macros,
+    reason = "`store::worker` has a task-local, and clippy accepts this exception only for the crate"
+)]
 
 mod ambient;
 mod any_command;

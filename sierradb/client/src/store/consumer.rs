@@ -212,6 +212,8 @@ impl Lease {
                 let mut progress = lock(&self.progress);
                 (progress.acknowledged, progress.renewed) = (next, sent);
             }
+            // A stopping worker does not retry requests, but its handler still needs the lease. The next tick tries again.
+            Err(Error::Closed { .. }) => {}
             Err(error) if self.progress().phase == Phase::Held => self.abandon(error),
             // The delivery has ended in the meantime.
             Err(_) => {}

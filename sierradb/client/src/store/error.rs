@@ -125,7 +125,6 @@ impl Error {
             ClientError::Connection(error) => {
                 Self::unavailable(format!("failed to connect: {error}"))
             }
-            // The server's only `ERR` for a valid handshake says that it has too many clients.
             ClientError::Refused { code: ErrorCode::Err, text }
                 if text.starts_with("max number of clients") =>
             {

@@ -108,6 +108,7 @@ impl Options {
             connect_timeout: self.timeout / ATTEMPTS_PER_TIMEOUT,
             reply_timeout: self.timeout / ATTEMPTS_PER_TIMEOUT,
             idle_max: IDLE_CONNECTIONS_MAX,
+            replaces_closed: true,
             version_min: Some(SERVER_VERSION_MIN),
         };
         options.build(policy).map_err(|error| {

@@ -265,11 +265,15 @@ impl Session {
             .map_err(|error| Error::unavailable(format!("failed to connect: {error}")))?
             .map_err(Error::before_sending)?;
         let reply = connection.send(words, patience.saturating_add(how.block)).await;
-        // The server closes the connection after some errors with the code `ERR`.
-        if let Err(ClientError::Connection(_) | ClientError::Refused { code: ErrorCode::Err, .. }) =
-            reply
-        {
-            connection.retire();
+        match reply {
+            Err(ClientError::Connection(_)) => {
+                connection.retire();
+                // If a firewall has dropped them too, each would cost a third of the timeout.
+                client.close_idle().await;
+            }
+            // The server closes the connection after some errors with this code.
+            Err(ClientError::Refused { code: ErrorCode::Err, .. }) => connection.retire(),
+            _ => {}
         }
         let reply = reply.map_err(Error::after_sending);
         if reply.as_ref().is_err_and(Error::is_temporary) {

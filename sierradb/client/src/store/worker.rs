@@ -1,8 +1,4 @@
 //! Starts and stops the consumers of a worker, and reports the error that stopped them.
-#![expect(
-    clippy::disallowed_macros,
-    reason = "a client runs in an application, not in a simulation"
-)]
 
 use std::any::type_name;
 use std::sync::{Arc, Mutex};

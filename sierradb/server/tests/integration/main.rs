@@ -21,4 +21,5 @@ mod references;
 mod resp;
 mod simulated;
 mod small_disk;
+mod store;
 mod wire;

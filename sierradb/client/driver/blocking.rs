@@ -1,0 +1,45 @@
+//! Adapts the blocking API to `calls.rs`.
+
+use std::sync::Arc;
+
+use futures_util::FutureExt;
+use sierradb_client::blocking as api;
+use sierradb_client::store::{Error, Event, HandlerError};
+
+use crate::arguments::Bank;
+use crate::script::{HOLD_POLL, Script};
+
+macro_rules! wait {
+    ($call:expr) => {
+        $call
+    };
+}
+
+macro_rules! callback {
+    (|$argument:ident| $future:expr) => {
+        |$argument| super::finish($future)
+    };
+}
+
+#[path = "calls.rs"]
+mod calls;
+
+pub(crate) fn serve() {
+    finish(calls::serve());
+}
+
+fn finish<T>(work: impl Future<Output = T>) -> T {
+    work.now_or_never().expect("the blocking API never suspends")
+}
+
+fn next(reader: &mut api::Reader<Bank>) -> Result<Option<Event<Bank>>, Error> {
+    reader.next().transpose()
+}
+
+fn handle(script: Arc<Script>, argument: serde_json::Value) -> Result<(), HandlerError> {
+    let holds = script.play(argument)?;
+    while holds && !script.is_released() {
+        std::thread::sleep(HOLD_POLL);
+    }
+    Ok(())
+}

@@ -1,0 +1,157 @@
+//! Runs calls with the form of the API that the parent module supplies.
+
+use std::cell::RefCell;
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde_json::{Value, json};
+use sierradb_client::store::{Json, Receipt};
+
+use super::api::{Group, Reader, Store, Transaction, Worker};
+use super::{handle, next};
+use crate::arguments::{self, Bank, events, filter, model, number, seconds, text, texts};
+use crate::replies::{self, Failure};
+use crate::script::Script;
+
+#[derive(Default)]
+struct Driver {
+    store: Option<Store<Bank>>,
+    reader: Option<Reader<Bank>>,
+    in_pages: bool,
+    group: Option<Group<Bank>>,
+    worker: Option<Worker>,
+    script: Arc<Script>,
+    receipt: Receipt,
+    runs: RefCell<Vec<Vec<Value>>>,
+}
+
+pub(super) async fn serve() {
+    let mut driver = Driver::default();
+    for line in std::io::stdin().lines() {
+        let mut reply = match driver.call(&line.unwrap().parse().unwrap()).await {
+            Ok(value) => json!({ "returns": value }),
+            Err(failure) => json!({ "error": replies::failure(failure) }),
+        };
+        reply["runs"] = driver.runs.take().into();
+        println!("{reply}");
+    }
+}
+
+impl Driver {
+    async fn call(&mut self, call: &Value) -> Result<Value, Failure> {
+        let (stream, id) = (call["stream"].as_str(), call["id"].as_str());
+        let store = || {
+            let store = self.store.as_ref().unwrap();
+            call["key"].as_str().map_or_else(|| store.clone(), |key| store.keyed(key))
+        };
+        let group = || self.group.as_ref().unwrap();
+        Ok(match text(&call["call"]) {
+            "connect" => {
+                self.script.release();
+                if let Some(store) = &self.store {
+                    // The error of an earlier scenario's worker does not concern this one.
+                    drop(wait!(store.close()));
+                }
+                let store = wait!(Store::connect_with(arguments::connect(call), Json))?;
+                self.store.insert(store).database_id().to_string().into()
+            }
+            "close" => wait!(store().close())?.into(),
+            "call" => replies::plain(wait!(store().call(texts(&call["words"])))?),
+            "append" => {
+                let expect = arguments::expect(call);
+                self.receipt = wait!(store().append(stream.unwrap(), events(call), expect, id))?;
+                replies::receipt(&self.receipt)
+            }
+            "transact" => {
+                self.receipt = wait!(store().transact(id, callback!(|tx| self.decide(tx, call))))?;
+                replies::receipt(&self.receipt)
+            }
+            "written" => {
+                wait!(store().written(id.unwrap(), stream))?.as_ref().map(replies::receipt).into()
+            }
+            "load" => {
+                let loaded = wait!(store().load(&model(call), stream.unwrap()))?;
+                json!({ "state": loaded.state, "version": replies::version(loaded.version) })
+            }
+            "read" | "read_all" => {
+                self.reader = Some(match stream {
+                    Some(stream) => store().read(stream, arguments::read(call)),
+                    None => store().read_all(arguments::read_all(call)),
+                });
+                self.in_pages = call["pages"] == true;
+                self.take(call).await?
+            }
+            "next" => self.take(call).await?,
+            "group" => {
+                self.group =
+                    Some(wait!(store().group(text(&call["name"]), arguments::group(call)))?);
+                Value::Null
+            }
+            "info" => replies::info(wait!(group().info())?),
+            "parked" => wait!(group().parked())?.iter().map(replies::parked).collect(),
+            "update" => wait!(group().update(arguments::update(call)))?.into(),
+            "seek" => {
+                let to = arguments::start(&call["to"]);
+                wait!(group().seek(to, filter(call), number(&call["lanes"])))?.into()
+            }
+            "retry" => wait!(group().retry(stream, number(&call["start"])))?.into(),
+            "wait" => {
+                let timeout = seconds(&call["timeout"]).unwrap_or(Duration::from_secs(30));
+                wait!(group().wait(&self.receipt, timeout))?.into()
+            }
+            name @ ("start" | "start_batches") => {
+                self.script = Arc::new(Script::new(call["script"].clone()));
+                let (script, options) = (Arc::clone(&self.script), arguments::worker(call));
+                let handle = move |argument| handle(Arc::clone(&script), argument);
+                self.worker = Some(match name {
+                    "start" => group().start(options, move |it| handle(replies::event(it)))?,
+                    _ => group().start_batches(options, move |it| handle(replies::events(it)))?,
+                });
+                Value::Null
+            }
+            "handled" => self.script.handled(),
+            "release" => {
+                self.script.release();
+                Value::Null
+            }
+            "stop" => wait!(self.worker.as_ref().unwrap().stop())?.into(),
+            "join" => wait!(self.worker.as_ref().unwrap().join())?.into(),
+            name => panic!("unknown call {name}"),
+        })
+    }
+
+    async fn take(&mut self, call: &Value) -> Result<Value, Failure> {
+        let (reader, mut items) = (self.reader.as_mut().unwrap(), Vec::new());
+        while call["count"] != items.len() {
+            let item = match self.in_pages {
+                true => wait!(reader.next_page())?.map(replies::events),
+                false => wait!(next(reader))?.map(replies::event),
+            };
+            let Some(item) = item else { break };
+            items.push(item);
+        }
+        Ok(items.into())
+    }
+
+    async fn decide(&self, tx: &Transaction<Bank>, call: &Value) -> Result<(), Failure> {
+        self.runs.borrow_mut().push(Vec::new());
+        let record = |seen| self.runs.borrow_mut().last_mut().unwrap().push(seen);
+        for action in call["decide"].as_array().unwrap() {
+            match text(&action["do"]) {
+                "load" => {
+                    let balance = wait!(tx.load(&model(action), text(&action["stream"])))?;
+                    record(balance.into());
+                    if Some(balance) < action["at_least"].as_i64() {
+                        return Err(Failure::Rejected);
+                    }
+                }
+                "query" => record(wait!(tx.query(filter(action).unwrap()))?.len().into()),
+                "require_none" => tx.require_none(filter(action).unwrap())?,
+                "append" => tx.append(text(&action["stream"]), events(action))?,
+                "reject" => return Err(Failure::Rejected),
+                name => panic!("unknown action {name}"),
+            }
+        }
+        Ok(())
+    }
+}
