@@ -82,12 +82,11 @@ class ThreadsTest(StoreTestCase):
             self.store.call("ECHO", "first")
         self.assertEqual(self.store.call("ECHO", "second"), b"second")
 
-    def test_close_ends_reads_and_workers_that_wait_for_a_paused_server(self) -> None:
+    def test_close_ends_reads_that_wait_for_a_paused_server(self) -> None:
         store = self.connect(timeout=3600)
         pool = self.enterContext(ThreadPoolExecutor())
-        store.group("g").start(print)
         reading = pool.submit(list, store.read("a", follow=True))
-        wait_until(lambda: b"blocked_clients:2" in self.store.call("INFO", "clients"))
+        wait_until(lambda: b"blocked_clients:1" in self.store.call("INFO", "clients"))
         with self.paused_server():
             pool.submit(store.close).result(PATIENCE_SECONDS)
             self.assertIsInstance(reading.exception(PATIENCE_SECONDS), Closed)

@@ -1,6 +1,6 @@
 // Checks arguments, which can come from plain JavaScript or from parsed input.
 
-import { inspect } from "node:util";
+import { inspect, types } from "node:util";
 import { Invalid } from "./errors.js";
 import type { OneOrMany } from "./types.js";
 
@@ -19,6 +19,11 @@ export function checkOptions<T extends object>(options: T, names: readonly (keyo
 export function checkName(what: string, name: string): string {
   if (typeof name === "string" && name) return name;
   throw new Invalid(`${what} must be a string that is not empty, not ${inspect(name)}`);
+}
+
+/** A generator would return without running its body, which would count as success. */
+export function checkCallback(what: string, callback: unknown): void {
+  check(typeof callback === "function" && !types.isGeneratorFunction(callback), `${what} must be a function, and not a generator`);
 }
 
 export function checkMilliseconds(name: string, value: unknown): number {

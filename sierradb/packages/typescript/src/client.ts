@@ -26,7 +26,7 @@ interface RequestOptions {
   /** How long the server may wait before it replies. */
   block?: number;
   timeout?: number;
-  /** Ends a blocking request and the pauses between attempts. */
+  /** Ends the pauses between attempts, and a blocking request unless it is a worker's. */
   signal?: AbortSignal;
   isWorker?: boolean;
   /** Keeps the request out of pipelines. */
@@ -46,6 +46,7 @@ export class Client {
   readonly logger: Logger;
   /** The workers whose result has not been reported yet. */
   readonly workers = new Set<{ stop(): Promise<void> }>();
+  acceptsWorkers = true;
   position = "";
   readonly #timeout: number;
   readonly #closing = new AbortController();
@@ -65,6 +66,7 @@ export class Client {
 
   /** Stops the workers before the connections, which their handlers may still need. */
   async close(): Promise<void> {
+    this.acceptsWorkers = false;
     const results = await Promise.allSettled([...this.workers].map((worker) => worker.stop()));
     this.pool.close();
     this.#closing.abort();
@@ -117,8 +119,8 @@ export class Client {
           const link = loan.link ?? (await loan.ready!);
           if (block) {
             this.#checkWanted(signal);
-            // A batch that is already on its way must arrive, or it stays leased to nobody.
-            unwatch = this.#watch(signal, () => link.expireIn(isWorker ? limits.TICK_MS : 0));
+            // A batch that is already on its way must arrive, or its lease expires as a failed try.
+            unwatch = this.#watch(isWorker ? undefined : signal, () => link.expireIn(0));
           }
           return await link.send<T>(words);
         } catch (error) {

@@ -19,6 +19,8 @@ export const PIPELINE_MAX = 32;
 
 // A blocking read is sent again after this time, which shows that the server is alive.
 export const BLOCK_MS = 2000;
+// The same for a worker. An idle worker stops within this time.
+export const WORKER_BLOCK_MS = 250;
 // A worker acknowledges its progress this often.
 export const TICK_MS = 50;
 // The interval for reads that the server cannot block on.
@@ -27,6 +29,7 @@ export const POLL_MS = 200;
 export const PAGE_EVENTS = 500;
 export const SNAPSHOT_INTERVAL = 100;
 export const STREAM_BYTES_MAX = 255;
+export const WRITE_ID_BYTES_MAX = 255;
 
 // After this many repeated decisions, transact throws the last conflict.
 export const CONFLICT_RETRIES_MAX = 10;

@@ -8,7 +8,8 @@ import type { Expect, Version } from "./types.js";
 
 const WRONG_VERSION = /^current stream version is (\w+) but expected (\w+) for partition key \S+ and stream id (.*)/s;
 const BROKEN_CONDITION = /^event (\d+) of partition /;
-const REFUSED_CERTIFICATE = /CERT|UNABLE_TO_VERIFY|UNKNOWN_CA|INVALID_CA|INVALID_PURPOSE/;
+// DECRYPT_ERROR means a wrong signature, for example from an old CA with the same name.
+const REFUSED_CERTIFICATE = /CERT|UNABLE_TO_VERIFY|UNKNOWN_CA|INVALID_CA|INVALID_PURPOSE|ALERT_DECRYPT_ERROR/;
 
 /** A string in a reply. Bulk strings are buffers, because payloads can have any bytes. */
 export type Text = string | Buffer;

@@ -1,6 +1,6 @@
 // Runs a decision, and stores its events only if everything that it has read is unchanged.
 
-import { check, checkName, checkOptions } from "./checks.js";
+import { check, checkCallback, checkName, checkOptions } from "./checks.js";
 import { backoff, jitter, keyWords, type Scope } from "./client.js";
 import { Closed, Conflict, DatabaseChanged, DuplicateId, Invalid, Unavailable } from "./errors.js";
 import { decodeMaps, encode, type Encoded, type EventMap, type Page } from "./events.js";
@@ -15,7 +15,7 @@ export async function transact<E extends AnyEvent>(
   scope: Scope, decide: (tx: Transaction<E>) => unknown, options: { id?: string },
 ): Promise<Receipt> {
   checkOptions(options, ["id"]);
-  check(typeof decide === "function", "decide must be a function");
+  checkCallback("decide", decide);
   const { client, key } = scope;
   client.pool.checkOpen();
   const id = writeId(options.id);
@@ -44,8 +44,8 @@ export async function transact<E extends AnyEvent>(
         if (receipt) return receipt;
       } catch (error) {
         // Only the rule `single` has ids without a key. Under other rules, a decision that rejects
-        // its input before it names a stream must still report its own error.
-        if (idKey !== undefined || !(error instanceof Invalid && error.code === "INVALIDARG")) throw error;
+        // its input before it names a valid stream must still report its own error.
+        if (key !== undefined || !(error instanceof Invalid && error.code === "INVALIDARG")) throw error;
       }
       // Several reads can show a state that never existed, such as half of a transfer.
       conflict = decision.readCount > 1 && (await decision.findChange());
@@ -137,7 +137,11 @@ class Decision {
     this.#versions.set(stream, known === "empty" || version === "empty" ? "empty" : Math.min(known, version));
     return this.events
       .filter((event) => event.stream === stream)
-      .map(({ type, payload }) => ({ type, data: this.scope.client.codec.decode(type, Buffer.from(payload)) }) as E)
+      .map(({ type, payload }) => {
+        const data = this.scope.client.codec.decode(type, Buffer.from(payload));
+        check(data !== undefined, `'${type}' is an unknown type: decode it in the codec`);
+        return { type, data } as E;
+      })
       .reduce((before, event) => model.evolve(before, event), state);
   }
 
@@ -155,7 +159,7 @@ class Decision {
 
   #requireNone(filter: Filter): void {
     const wanted = this.#alternatives(filter);
-    check(Object.keys(filter).length, "requireNone needs a filter, such as { tags: 'name:ada' }");
+    check(wanted.every((words) => words.length), "requireNone needs a filter, such as { tags: 'name:ada' }");
     for (const words of wanted) this.forbidden.set(JSON.stringify(words), { words, start: 0 });
   }
 

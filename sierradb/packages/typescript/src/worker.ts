@@ -8,7 +8,7 @@ import { AsyncLocalStorage } from "node:async_hooks";
 import { randomBytes } from "node:crypto";
 import { setMaxListeners } from "node:events";
 import { hostname } from "node:os";
-import { check, checkMilliseconds, checkOptions, isCount } from "./checks.js";
+import { check, checkCallback, checkMilliseconds, checkOptions, isCount } from "./checks.js";
 import { backoff, type Client } from "./client.js";
 import { Closed, NotFound, Park, Unavailable } from "./errors.js";
 import { decodeRow, FIELDS, isSnapshot, type Row } from "./events.js";
@@ -56,8 +56,8 @@ export class Worker implements AsyncDisposable {
     const { concurrency = 1, handlerTimeout = limits.HANDLER_TIMEOUT_MS } = options;
     const isValid = isCount(concurrency) && concurrency >= 1 && concurrency <= limits.CONCURRENCY_MAX;
     check(isValid, `concurrency must be 1 to ${limits.CONCURRENCY_MAX}`);
-    check(typeof job.handler === "function", "the handler must be a function");
-    job.client.pool.checkOpen();
+    checkCallback("the handler", job.handler);
+    if (!job.client.acceptsWorkers) throw new Closed("the store is closed");
     this.#job = job;
     const context: Context = {
       ...job,
@@ -109,13 +109,13 @@ export class Worker implements AsyncDisposable {
 
 async function consume(context: Context): Promise<void> {
   const name = `${hostname().slice(0, 64)}-${randomBytes(8).toString("hex")}`;
-  const words = [name, "BLOCK", limits.BLOCK_MS, "WITHPOSITION", ...(context.inBatches ? ["WHOLE"] : []), ...FIELDS];
+  const words = [name, "BLOCK", limits.WORKER_BLOCK_MS, "WITHPOSITION", ...(context.inBatches ? ["WHOLE"] : []), ...FIELDS];
   let lease: number | undefined;
   while (!context.signal.aborted) {
     try {
       lease ??= (await send<{ lease: number }>(context, "INFO", [])).lease;
       const sentAt = performance.now();
-      const batch = await send<Batch | null>(context, "READ", words, limits.BLOCK_MS);
+      const batch = await send<Batch | null>(context, "READ", words, limits.WORKER_BLOCK_MS);
       if (!batch) continue;
       context.client.observe(batch.position?.toString());
       const delivery: Delivery = new Delivery(context, batch, lease, sentAt);

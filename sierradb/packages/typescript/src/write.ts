@@ -7,6 +7,7 @@ import { keyWords, type Client, type Scope } from "./client.js";
 import type { FullCodec } from "./codec.js";
 import { Denied, DuplicateId, Invalid } from "./errors.js";
 import { decodeMetadata, encode, FIELDS, type Encoded, type Page, type Row } from "./events.js";
+import { WRITE_ID_BYTES_MAX } from "./limits.js";
 import type { Text } from "./link.js";
 import { currentTrace } from "./tracing.js";
 import type { AppendOptions, Expect, NewEvent, OneOrMany, Receipt, Word } from "./types.js";
@@ -33,9 +34,11 @@ interface WriteReply {
 }
 
 export function writeId(given?: string): string {
+  if (given === undefined) return ID_PREFIX + (idCount++).toString(36);
   // The server takes `*` for a write without an id, which a retry would store twice.
   check(given !== "*", "a write id cannot be '*': choose another, or omit it");
-  return given === undefined ? ID_PREFIX + (idCount++).toString(36) : checkName("a write id", given);
+  check(Buffer.byteLength(checkName("a write id", given)) <= WRITE_ID_BYTES_MAX, "a write id can have at most 255 bytes");
+  return given;
 }
 
 export function write({ client, key }: Scope, request: Write): Promise<Receipt> {

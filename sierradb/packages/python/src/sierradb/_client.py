@@ -36,6 +36,8 @@ from ._runtime import Check, Link, Runtime
 from ._values import Word, check_names, check_seconds
 
 _FAILURES = (exceptions.RedisError, OSError)
+# DECRYPT_ERROR means a wrong signature, for example from an old CA with the same name.
+_REFUSED_CERTIFICATE = re.compile(r"ALERT_\w*(CERTIFICATE|UNKNOWN_CA|DECRYPT_ERROR)")
 _STATEFUL = re.compile(
     r"\s*(AUTH|HELLO|RESET|QUIT|MULTI|EP?SUB|P?(UN)?SUBSCRIBE|CLIENT\s+REPLY)(\s|$)", re.IGNORECASE
 )
@@ -66,6 +68,7 @@ class Client:
         self._addresses = parse_addresses(addresses, options)
         self._address = self._addresses[0]
         self._is_single: bool | None = None
+        self.accepts_workers = True
         self._is_closed = False
         self._reset_pool()
 
@@ -136,14 +139,13 @@ class Client:
         """Sends a request until it gets a final reply, or with `once` until it has been sent.
 
         `key` is the key or stream that it addresses, and `block` is the time for which the server
-        may wait. A `worker` can end waits, and is exempt from the limits on connections, so that
-        busy handlers cannot cost it a lease.
+        may wait. A `worker` can end the retries, and is exempt from the limits on connections, so
+        that busy handlers cannot cost it a lease.
         """
         if self._pid != os.getpid():
             self._reset_pool()
         timeout = self._timeout if timeout is None else timeout
         deadline = time.monotonic() + timeout
-        check = worker or self.check_open
         slots = None if worker else self._blocking_slots if block else self._slots
         unsupported: set[Address] = set()
         may_be_stored = False
@@ -157,7 +159,7 @@ class Client:
                     address = self._choose(key)
                     self.check_open()
                     link = await self._connect(address)
-                    return await self._exchange(link, words, block, check)
+                    return await self._exchange(link, words, block)
                 except _Unsupported as error:
                     unsupported.add(address)
                     if len(unsupported) == len(self._addresses):
@@ -183,7 +185,7 @@ class Client:
                 pause = backoff(
                     failures, limits.RETRY_PAUSE_MIN_SECONDS, limits.RETRY_PAUSE_MAX_SECONDS
                 )
-                await self.pause(min(left, jitter(pause)), check)
+                await self.pause(min(left, jitter(pause)), worker)
         except Error as error:
             if write_id is None or not may_be_stored or _refuses_every_attempt(error):
                 raise
@@ -242,14 +244,14 @@ class Client:
                 "or after a restore rebuild what was derived from the events and connect again"
             )
 
-    async def _exchange(self, link: Link, words: Sequence[Word], block: float, check: Check) -> Any:
+    async def _exchange(self, link: Link, words: Sequence[Word], block: float) -> Any:
         is_reusable = False
         try:
             try:
                 packed = link.connection.pack_command(*words)
             except (exceptions.DataError, UnicodeError) as error:
                 raise Invalid(f"an argument cannot be sent: {error}") from None
-            reply = await link.send(packed, block, check)
+            reply = await link.send(packed, block, self.check_open)
             is_reusable = True
             return reply
         except _FAILURES as error:
@@ -281,6 +283,8 @@ def _translate(error: Exception, address: Address, if_lost: type[Error]) -> Erro
         return from_reply(code, text.removeprefix(f"{code} "))
     if isinstance(error.__context__, ssl.SSLCertVerificationError):
         return Denied(f"the server is not trusted ({text}): check ca_file and the host name")
+    if if_lost is Unavailable and _REFUSED_CERTIFICATE.search(text):
+        return Denied(f"the server does not trust this client ({text}): check certificate_file")
     return if_lost(f"no reply from {address.name}: {text or 'timeout'}")
 
 

@@ -72,6 +72,8 @@ def encode(codec: Codec, stream: str, events: Any, trace: dict[str, str]) -> lis
         except Exception as error:
             raise Invalid(f"failed to encode an event of type {name}: {error}") from error
         tags = (event.tags,) if isinstance(event.tags, str) else tuple(event.tags)
+        if tags and not all(isinstance(tag, str) for tag in tags):
+            raise Invalid(f"a tag of an event of type {name} is not a string: convert it")
         encoded.append(Encoded(stream, name, payload, metadata, tags))
     return encoded
 

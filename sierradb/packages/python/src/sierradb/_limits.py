@@ -16,6 +16,8 @@ IDLE_CONNECTIONS_MAX = 64
 
 # A blocking read is sent again after this time, which shows that the server is alive.
 BLOCK_SECONDS = 2.0
+# The same for a worker. An idle worker stops within about this time.
+WORKER_BLOCK_SECONDS = 0.25
 # A thread or task that waits checks this often whether it should stop.
 TICK_SECONDS = 0.05
 # The interval for reads that the server cannot block on.
@@ -24,6 +26,8 @@ POLL_SECONDS = 0.2
 PAGE_EVENTS = 500
 SNAPSHOT_INTERVAL = 100
 STREAM_BYTES_MAX = 255
+WRITE_ID_BYTES_MAX = 255
+VERSION_MAX = 2**63 - 1
 
 # After this many repeated decisions, transact raises the last conflict.
 CONFLICT_RETRIES_MAX = 10

@@ -100,7 +100,8 @@ async def _newest_snapshot(
     if payload is not None and name.decode() == SNAPSHOT_TYPE:
         try:
             version, event_id, schema = metadata.split(b" ", 2)
-            if schema.decode() == model.snapshot and version.isdigit():
+            is_version = version.isdigit() and int(version) < limits.VERSION_MAX
+            if schema.decode() == model.snapshot and is_version:
                 state = client.codec.decode_state(model.state_type, payload)
                 return _Snapshot(state, int(version), event_id), own_version
         except Exception as error:

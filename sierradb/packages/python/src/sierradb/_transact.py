@@ -54,7 +54,10 @@ class Decision:
         self._versions[stream] = "empty" if is_empty else min(known, version)
         for event in self.events:
             if event.stream == stream:
-                state = model.evolve(state, self._client.codec.decode(event.type, event.payload))
+                data = self._client.codec.decode(event.type, event.payload)
+                if data is None:
+                    raise Invalid(f"{event.type!r} is an unknown type: decode it in the codec")
+                state = model.evolve(state, data)
         return state
 
     async def query(self, filters: Sequence[Filter], match: Match) -> list[Event]:
@@ -67,9 +70,10 @@ class Decision:
         return events
 
     def require_none(self, filters: Sequence[Filter], match: Match) -> None:
-        if not filters and not match:
+        wanted = self._alternatives(filters, match)
+        if not all(wanted):
             raise Invalid("require_none needs a filter, such as tags='name:ada'")
-        self.forbidden += self._alternatives(filters, match)
+        self.forbidden += wanted
 
     def append(self, stream: str, events: object) -> None:
         self._touch(stream)
@@ -140,7 +144,7 @@ async def transact(
 ) -> Receipt:
     client.check_open()
     id, trace = write_id(given_id), tracing.current()
-    id_key = key
+    stream = None
     conflicts = 0
     while True:
         decision = Decision(client, key, trace)
@@ -156,13 +160,13 @@ async def transact(
         finally:
             decision.is_over = True
         # All streams of a write have the same key, so any of them finds its id.
-        id_key = key or decision.first_stream or id_key
+        stream = decision.first_stream or stream
 
         if failure is None and decision.events:
             try:
                 return await decision.commit(id)
             except DuplicateId:
-                if receipt := await written(client, id_key, id):
+                if receipt := await written(client, key or stream, id):
                     return receipt
                 raise
             except Conflict as error:
@@ -172,7 +176,7 @@ async def transact(
                     raise
                 conflict = error
         else:
-            if given_id is not None and (receipt := await _earlier_write(client, id_key, id)):
+            if given_id is not None and (receipt := await _earlier_write(client, key, stream, id)):
                 return receipt
             # Several reads can show a state that never existed, such as half of a transfer.
             change = await decision.find_change() if decision.read_count > 1 else None
@@ -191,12 +195,14 @@ async def transact(
         await client.pause(jitter(pause))
 
 
-async def _earlier_write(client: Client, key: str | None, id: str) -> Receipt | None:
+async def _earlier_write(
+    client: Client, key: str | None, stream: str | None, id: str
+) -> Receipt | None:
     try:
-        return await written(client, key, id)
+        return await written(client, key or stream, id)
     except Invalid as error:
         # Only the rule `single` has ids without a key. Under other rules, a decision that rejects
-        # its input before it names a stream must still report its own error.
+        # its input before it names a valid stream must still report its own error.
         if key is None and error.code == "INVALIDARG":
             return None
         raise

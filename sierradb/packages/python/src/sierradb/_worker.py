@@ -3,6 +3,9 @@
 Each consumer has two threads or tasks. One reads batches, runs the handler and ends deliveries.
 The other acknowledges progress and renews the lease. It only ever sends the sequence of the first
 unfinished event, so it can neither end a delivery nor acknowledge too much.
+
+A stopping worker lets its read finish. The server might have sent a batch, whose lease would
+otherwise expire as a failed try.
 """
 
 import asyncio
@@ -42,7 +45,6 @@ class Consumers:
         in_batches: bool,
     ) -> None:
         self.client = group.client
-        self.client.check_open()
         self.client.runtime.check_callback(handler)
         if type(concurrency) is not int or not 1 <= concurrency <= limits.CONCURRENCY_MAX:
             raise Invalid(f"concurrency must be 1 to {limits.CONCURRENCY_MAX}, not {concurrency!r}")
@@ -55,7 +57,11 @@ class Consumers:
         self._error: BaseException | None = None
         self._started = started
         self._tasks: list[Callable[[], bool]] = []
+        # In this order, a `close` on another thread either sees the worker or refuses it.
         started.add(self)
+        if not self.client.accepts_workers:
+            started.discard(self)
+            raise Closed("the store is closed")
         for _ in range(concurrency):
             consumer = _Consumer(self)
             for work in (consumer.consume, consumer.keep_leases):
@@ -107,6 +113,7 @@ class Consumers:
 
 async def close(client: Client, started: set[Consumers]) -> None:
     """Stops all workers before the connections, which their handlers may still need."""
+    client.accepts_workers = False
     workers = list(started)
     for worker in workers:
         worker.is_stopping = True
@@ -144,7 +151,7 @@ class _Consumer:
         self._delivery: _Delivery | None = None
 
     async def consume(self) -> None:
-        block = limits.BLOCK_SECONDS
+        block = limits.WORKER_BLOCK_SECONDS
         whole = ("WHOLE",) if self._worker.in_batches else ()
         options: list[Word] = ["BLOCK", round(block * 1000), "WITHPOSITION", *whole, *FIELDS]
         while not self._worker.is_stopping:

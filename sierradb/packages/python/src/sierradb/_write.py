@@ -4,6 +4,7 @@ import os
 from collections.abc import Sequence
 from typing import Any
 
+from . import _limits as limits
 from . import _tracing as tracing
 from ._client import Client
 from ._codec import Codec
@@ -15,8 +16,9 @@ from ._values import Expect, Receipt, Word
 def write_id(given: str | None) -> str:
     if given is None:
         return os.urandom(16).hex()
+    size = len(given.encode(errors="replace")) if isinstance(given, str) else 0
     # The server takes `*` for a write without an id, which a retry would store twice.
-    if not isinstance(given, str) or given in ("", "*"):
+    if not 1 <= size <= limits.WRITE_ID_BYTES_MAX or given == "*":
         raise Invalid(f"a write id must be a string of 1 to 255 bytes except '*', not {given!r}")
     return given
 
