@@ -122,6 +122,12 @@ impl Error {
                     format!("the server is not trusted ({error}): check the CA and the host name");
                 Self::Denied { message, code: None }
             }
+            ClientError::Connection(error) if refuses_certificate(&error.to_string()) => {
+                let message = format!(
+                    "the server does not trust this client ({error}): check its certificate"
+                );
+                Self::Denied { message, code: None }
+            }
             ClientError::Connection(error) => {
                 Self::unavailable(format!("failed to connect: {error}"))
             }
@@ -212,4 +218,11 @@ fn parse_wrong_version(text: &str) -> Option<Error> {
     let (_, stream) = rest.split_once(" and stream id ")?;
     let expected = ExpectedVersion::from_word(expected.as_bytes())?;
     Some(Error::wrong_version(text.to_owned(), stream, expected, actual.parse().ok().into()))
+}
+
+/// Returns whether an error is a TLS alert about the client's certificate.
+fn refuses_certificate(error: &str) -> bool {
+    error.split_once("received fatal alert: ").is_some_and(|(_, alert)| {
+        ["Certificate", "UnknownCA", "DecryptError"].iter().any(|it| alert.contains(it))
+    })
 }

@@ -333,6 +333,23 @@ fn a_store_checks_the_certificate_of_the_server_and_presents_its_own() {
     assert!(!connect("", &own.cert).unwrap().contains("word"));
     assert!(matches!(connect("", &client.cert), Err(Error::Denied { .. })));
     assert!(matches!(connect("redis://", &own.cert), Err(Error::Invalid { .. })));
+    let stranger = Options::new([server.address()])
+        .trust(own.cert.pem())
+        .certificate(own.cert.pem(), own.signing_key.serialize_pem());
+    let error = blocking::Store::<Shop>::connect_with(stranger, Json).unwrap_err();
+    assert!(matches!(error, Error::Denied { code: None, .. }), "{error}");
+}
+
+#[test]
+fn floats_are_read_back_exactly() {
+    #[derive(Debug, PartialEq, Serialize, Deserialize)]
+    enum Sensor {
+        Measured(f64),
+    }
+    for event in (1..1000).map(|number| Sensor::Measured(f64::from(number).sqrt())) {
+        let (name, payload) = Json.encode(&event).unwrap();
+        assert_eq!(Json.decode(&name, &payload).unwrap(), Some(event));
+    }
 }
 
 #[test]
