@@ -1,6 +1,6 @@
 //! Adapts the async API to `calls.rs`.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use sierradb_client::store::{self as api, Error, Event, HandlerError};
 
@@ -34,10 +34,17 @@ async fn next(reader: &mut api::Reader<Bank>) -> Result<Option<Event<Bank>>, Err
     reader.next().await
 }
 
-async fn handle(script: Arc<Script>, argument: serde_json::Value) -> Result<(), HandlerError> {
-    let holds = script.play(argument)?;
-    while holds && !script.is_released() {
+async fn handle(
+    script: Arc<Script>,
+    worker: Arc<OnceLock<api::Worker>>,
+    argument: serde_json::Value,
+) -> Result<(), HandlerError> {
+    let word = script.play(argument)?;
+    while matches!(word, "hold" | "stop") && !script.is_released() {
         tokio::time::sleep(HOLD_POLL).await;
+    }
+    if word == "stop" {
+        worker.get().unwrap().stop().await?;
     }
     Ok(())
 }

@@ -1,6 +1,6 @@
 //! Adapts the blocking API to `calls.rs`.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use futures_util::FutureExt;
 use sierradb_client::blocking as api;
@@ -36,10 +36,17 @@ fn next(reader: &mut api::Reader<Bank>) -> Result<Option<Event<Bank>>, Error> {
     reader.next().transpose()
 }
 
-fn handle(script: Arc<Script>, argument: serde_json::Value) -> Result<(), HandlerError> {
-    let holds = script.play(argument)?;
-    while holds && !script.is_released() {
+fn handle(
+    script: Arc<Script>,
+    worker: Arc<OnceLock<api::Worker>>,
+    argument: serde_json::Value,
+) -> Result<(), HandlerError> {
+    let word = script.play(argument)?;
+    while matches!(word, "hold" | "stop") && !script.is_released() {
         std::thread::sleep(HOLD_POLL);
+    }
+    if word == "stop" {
+        worker.get().unwrap().stop()?;
     }
     Ok(())
 }

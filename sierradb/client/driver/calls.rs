@@ -1,7 +1,7 @@
 //! Runs calls with the form of the API that the parent module supplies.
 
 use std::cell::RefCell;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use serde_json::{Value, json};
@@ -19,7 +19,7 @@ struct Driver {
     reader: Option<Reader<Bank>>,
     in_pages: bool,
     group: Option<Group<Bank>>,
-    worker: Option<Worker>,
+    worker: Arc<OnceLock<Worker>>,
     script: Arc<Script>,
     receipt: Receipt,
     runs: RefCell<Vec<Vec<Value>>>,
@@ -102,11 +102,15 @@ impl Driver {
             name @ ("start" | "start_batches") => {
                 self.script = Arc::new(Script::new(call["script"].clone()));
                 let (script, options) = (Arc::clone(&self.script), arguments::worker(call));
-                let handle = move |argument| handle(Arc::clone(&script), argument);
-                self.worker = Some(match name {
+                self.worker = Arc::default();
+                let own = Arc::clone(&self.worker);
+                let handle =
+                    move |argument| handle(Arc::clone(&script), Arc::clone(&own), argument);
+                let worker = match name {
                     "start" => group().start(options, move |it| handle(replies::event(it)))?,
                     _ => group().start_batches(options, move |it| handle(replies::events(it)))?,
-                });
+                };
+                self.worker.get_or_init(|| worker);
                 Value::Null
             }
             "handled" => self.script.handled(),
@@ -114,8 +118,8 @@ impl Driver {
                 self.script.release();
                 Value::Null
             }
-            "stop" => wait!(self.worker.as_ref().unwrap().stop())?.into(),
-            "join" => wait!(self.worker.as_ref().unwrap().join())?.into(),
+            "stop" => wait!(self.worker.get().unwrap().stop())?.into(),
+            "join" => wait!(self.worker.get().unwrap().join())?.into(),
             name => panic!("unknown call {name}"),
         })
     }

@@ -3,6 +3,7 @@
 //! `calls.rs` is compiled once for each form of the API. With the blocking form, its futures never suspend.
 #![expect(
     clippy::disallowed_methods,
+    clippy::disallowed_types,
     clippy::duplicate_mod,
     clippy::indexing_slicing,
     clippy::panic,

@@ -21,14 +21,14 @@ impl Script {
         Self { words, ..Self::default() }
     }
 
-    /// Returns true if the handler must wait for its release.
-    pub(crate) fn play(&self, argument: Value) -> Result<bool, HandlerError> {
+    /// Returns the word of this call, unless it is a failure.
+    pub(crate) fn play(&self, argument: Value) -> Result<&str, HandlerError> {
         let mut handled = self.handled.lock().unwrap();
         handled.push(argument);
         match self.words[handled.len() - 1].as_str() {
             Some("fail") => Err("private".into()),
             Some("park") => Err(HandlerError::park("poison")),
-            word => Ok(word == Some("hold")),
+            word => Ok(word.unwrap_or("ok")),
         }
     }
 

@@ -160,6 +160,9 @@ class Driver:
                 raise sierradb.Park("poison")
             case "hold":
                 await result(self.gate.wait())
+            case "stop":
+                await result(self.gate.wait())
+                await result(self.worker.stop())
 
 
 async def result(value: Any) -> Any:

@@ -99,7 +99,8 @@ function handler(script = []) {
     const word = script[own.push(argument) - 1];
     if (word === "fail") throw new Error("private");
     if (word === "park") throw new Park("poison");
-    if (word === "hold") await released;
+    if (word === "hold" || word === "stop") await released;
+    if (word === "stop") await worker.stop();
   };
 }
 
