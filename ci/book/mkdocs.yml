@@ -18,12 +18,13 @@ theme:
       scheme: slate
       primary: teal
       toggle: { icon: material/weather-sunny, name: Light }
-  features: [content.code.copy, navigation.footer, navigation.top, search.suggest]
+  features: [content.code.copy, content.tabs.link, navigation.footer, navigation.top, search.suggest]
 markdown_extensions:
   - tables
   - toc: { permalink: true }
   - pymdownx.highlight
   - pymdownx.superfences
+  - pymdownx.tabbed: { alternate_style: true }
 validation:
   omitted_files: warn
   links: { anchors: warn, not_found: warn, unrecognized_links: warn }
@@ -61,6 +62,7 @@ nav:
       - Performance: operate/performance.md
   - Reference:
       - The Store API: reference/store.md
+      - Plain Redis libraries: reference/libraries.md
       - Commands: reference/commands.md
       - Appends: reference/appends.md
       - Reads: reference/reads.md

@@ -9,7 +9,7 @@ pub(crate) const CLIPPY: [&str; 7] = [
     "clippy",
     "--workspace",
     "--all-targets",
-    "--features=sierradb-client/tls,sqlite-example,bench",
+    "--features=sierradb-client/tls,bench",
     "--",
     "-D",
     "warnings",

@@ -1,7 +1,6 @@
 //! Installs the clients' dependencies into `target/clients/`.
 
 use super::list::Kit;
-use super::programs::PROGRAMS;
 use super::run::target;
 use crate::shell;
 use std::path::{Path, PathBuf};
@@ -37,10 +36,7 @@ pub(super) fn install(root: &Path, work: &Path, kit: Kit) -> Result<PathBuf, Str
         }
         // Build the whole workspace, as the tests do. A different feature set would recompile everything.
         Kit::Examples => {
-            let programs = PROGRAMS.iter().filter(|it| it.kit == Kit::Examples);
-            let names = programs.flat_map(|it| ["--example", it.file.trim_end_matches(".rs")]);
-            let build = ["build", "--quiet", "--workspace", "--features=sqlite-example"];
-            run(root, "cargo", &build.into_iter().chain(names).collect::<Vec<_>>())?;
+            run(root, "cargo", &["build", "--quiet", "--workspace", "--example=accounts"])?;
             Ok(target(root).join("debug/examples"))
         }
         Kit::Rust => install_rust(root, &folder("rust")?, "rust"),

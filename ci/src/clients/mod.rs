@@ -3,7 +3,7 @@
 //! The scripts are in `ci/clients/`. Each prints one line per step, `ok <step>` or `failed <step> <why>`. Their
 //! dependencies are installed into `target/clients/`. A client whose language is not installed is listed as not tried.
 //!
-//! The documented example programs run unmodified while their connections, the server and the programs themselves are
+//! The `programs` that use plain commands run while their connections, the server and the programs themselves are
 //! killed. Every event must be stored and counted once, in order.
 //!
 //! `scenarios` tests our own client packages.
@@ -14,8 +14,6 @@ mod guarded;
 mod host;
 mod install;
 mod list;
-mod load;
-mod page;
 mod programs;
 mod report;
 mod run;

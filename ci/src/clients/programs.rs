@@ -1,103 +1,70 @@
-//! Lists the example programs of the guide, and reads their source.
+//! Starts the programs that use plain commands, and tests them under faults.
 
+use super::host::Host;
+use super::install::install;
 use super::list::{Kit, PY_VERSION};
+use super::report::Row;
+use super::run::Kits;
+use super::running::Running;
+use super::{trial, version};
 use crate::error::Failure;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
-/// An example program, identified by its file name.
+/// A program that appends the payments from its stdin, and prints each new balance of any account.
 pub(super) struct Program {
     pub(super) file: &'static str,
-    pub(super) kit: Kit,
-    /// The command that prints the version of the program's client library.
-    pub(super) version: &'static [&'static str],
-    pub(super) role: Role,
+    kit: Kit,
+    /// The command that starts it, without the server's URL.
+    command: &'static [&'static str],
+    /// The command that prints the version of its client library.
+    version: &'static [&'static str],
 }
 
-/// The behaviour that the test expects from a program.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Role {
-    /// Appends the payments that it reads from stdin.
-    Pays,
-    /// Subscribes to all events and prints each new account balance.
-    Follows,
-    /// Combines `Pays` and `Follows`.
-    PaysAndFollows,
-    /// Subscribes to all events and prints the count for each event name.
-    Counts,
-    /// Appends a payment for each order.
-    Answers,
-    /// Checks its own results, and exits successfully if they are correct.
-    Decides,
-}
-
-impl Role {
-    pub(super) fn has_payments(self) -> bool {
-        matches!(self, Self::Pays | Self::PaysAndFollows)
-    }
-
-    pub(super) fn has_balances(self) -> bool {
-        matches!(self, Self::Follows | Self::PaysAndFollows)
-    }
-}
-
-const fn program(file: &'static str, kit: Kit, version: &'static [&'static str]) -> Program {
-    Program { file, kit, version, role: Role::PaysAndFollows }
-}
-
-const fn pays(program: Program) -> Program {
-    Program { role: Role::Pays, ..program }
-}
-
-const fn follows(program: Program) -> Program {
-    Program { role: Role::Follows, ..program }
-}
-
-const OURS: &[&str] = &["{lock}", "sierradb-client"];
-const NODE_REDIS: &[&str] = &["{node}", "redis"];
-
-/// The example programs that are tested while connection and server faults are injected.
 pub(super) const PROGRAMS: &[Program] = &[
-    pays(program("pay.py", Kit::Python, PY_VERSION)),
-    follows(program("balances.py", Kit::Python, PY_VERSION)),
-    program("accounts.py", Kit::Python, PY_VERSION),
-    pays(program("pay.mjs", Kit::Node, NODE_REDIS)),
-    follows(program("balances.mjs", Kit::Node, NODE_REDIS)),
-    program("accounts.mjs", Kit::Node, &["{node}", "ioredis"]),
-    pays(program("pay.rs", Kit::Examples, OURS)),
-    follows(program("balances.rs", Kit::Examples, OURS)),
-    Program { role: Role::Counts, ..program("projection.rs", Kit::Examples, OURS) },
-    Program { role: Role::Answers, ..program("process_manager.rs", Kit::Examples, OURS) },
-    Program { role: Role::Decides, ..program("bank_account.rs", Kit::Examples, OURS) },
+    Program {
+        file: "accounts.py",
+        kit: Kit::Python,
+        command: &["{kit}/bin/python", "{root}/sierradb/examples/python/accounts.py"],
+        version: PY_VERSION,
+    },
+    Program {
+        file: "accounts.rs",
+        kit: Kit::Examples,
+        command: &["{kit}/accounts"],
+        version: &["{lock}", "sierradb-client"],
+    },
 ];
 
-/// Returns the source of a Python or Node.js example, with `port` in place of the default port.
-pub(super) fn source(root: &Path, kit: Kit, file: &str, port: u16) -> Result<String, Failure> {
-    let path = folder(root, kit).join(file);
-    let text = std::fs::read_to_string(&path).map_err(Failure::file(&path))?;
-    Ok(text.replace("9090", &port.to_string()))
-}
-
-fn folder(root: &Path, kit: Kit) -> PathBuf {
-    let language = if kit == Kit::Python { "python" } else { "node" };
-    root.join("sierradb/examples").join(language).join("payments")
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::clients::load::LOADERS;
-
-    #[test]
-    fn every_payment_example_is_tested() {
-        let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
-        let tested = || PROGRAMS.iter().map(|it| it.file).chain(LOADERS.map(|it| it.file));
-        for kit in [Kit::Python, Kit::Node] {
-            for entry in std::fs::read_dir(folder(&root, kit)).unwrap() {
-                let path = entry.unwrap().path();
-                if path.extension().is_some_and(|it| it == "py" || it == "mjs") {
-                    assert!(tested().any(|file| path.ends_with(file)), "no test runs {path:?}");
-                }
-            }
-        }
+/// Tests each program that `is_wanted` selects, and returns one result row per program.
+pub(super) fn try_programs(
+    root: &Path,
+    work: &Path,
+    kits: &mut Kits,
+    binary: &Path,
+    is_wanted: impl Fn(&str) -> bool,
+) -> Result<Vec<Row>, Failure> {
+    let (mut rows, mut running) = (Vec::new(), Vec::new());
+    let mut host = Host::start(binary, &work.join("data/programs"))?;
+    for program in PROGRAMS.iter().filter(|program| is_wanted(program.file)) {
+        let name = program.file;
+        let kit = kits.entry(program.kit).or_insert_with(|| install(root, work, program.kit));
+        let kit = kit.clone().map_err(|what| Failure::Output { command: name.to_owned(), what })?;
+        let fill = |word: &&str| {
+            word.replace("{kit}", &kit.display().to_string())
+                .replace("{root}", &root.display().to_string())
+        };
+        let url = format!("redis://127.0.0.1:{}", host.port);
+        let command = program.command.iter().map(fill).chain([url]).collect();
+        let dir = work.join("data").join(name);
+        std::fs::create_dir_all(&dir).map_err(Failure::file(&dir))?;
+        running.push(Running::start(program, command, dir)?);
+        let version = version::version(program.version, root, &fill);
+        rows.push(Row { name, version, steps: [].into(), missing: None });
     }
+    let mut outcome = trial::run(&mut host, running)?;
+    for row in &mut rows {
+        row.steps = outcome.remove(row.name).expect("every program takes part in the first round");
+        println!("{}", row.line());
+    }
+    Ok(rows)
 }

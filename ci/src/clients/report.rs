@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 /// The documentation page that contains the result tables, between the markers `BEGIN` and `END`.
-pub(super) const PAGE: &str = "sierradb/docs/guide/clients.md";
+pub(super) const PAGE: &str = "sierradb/docs/reference/libraries.md";
 const BEGIN: &str = "<!-- clients -->";
 const END: &str = "<!-- end of clients -->";
 

@@ -5,7 +5,7 @@ use super::install::install;
 use super::list::{CLIENTS, Client, FIRST, Kit};
 use super::programs::PROGRAMS;
 use super::report::{self, Row};
-use super::{damage, guarded, load, page, scenarios, version};
+use super::{damage, guarded, programs, scenarios, version};
 use crate::bench::server::Server;
 use crate::error::Failure;
 use crate::shell;
@@ -77,7 +77,7 @@ pub(crate) fn try_all(root: &Path, options: &Options) -> Result<(), Failure> {
     if data.exists() {
         std::fs::remove_dir_all(&data).map_err(Failure::file(&data))?;
     }
-    let files = PROGRAMS.iter().map(|it| it.file).chain(load::LOADERS.map(|it| it.file));
+    let files = PROGRAMS.iter().map(|it| it.file);
     let mut others = CLIENTS.iter().map(|it| it.name).chain(files);
     let has_others = options.scenario.is_none() && others.any(|name| options.selects(name));
     if has_others {
@@ -100,6 +100,10 @@ fn try_others(root: &Path, work: &Path, binary: &Path, options: &Options) -> Res
         guarded: guarded::start(binary, &data.join("guarded"), BOARD_PASSWORD)?,
     };
     let mut kits = Kits::new();
+    let examples = binary.with_file_name("examples");
+    if options.binary.is_some() && examples.join("accounts").exists() {
+        kits.insert(Kit::Examples, Ok(examples));
+    }
     let mut rows = Vec::new();
     let is_wanted = |name: &str| options.selects(name);
     let wanted = CLIENTS
@@ -114,8 +118,7 @@ fn try_others(root: &Path, work: &Path, binary: &Path, options: &Options) -> Res
         println!("{}", row.line());
         rows.push(row);
     }
-    load::check(root, work, &mut kits, &servers.open, is_wanted)?;
-    let programs = page::try_programs(root, work, &mut kits, binary, is_wanted)?;
+    let programs = programs::try_programs(root, work, &mut kits, binary, is_wanted)?;
     let tables = [report::clients(&rows), report::programs(&programs)];
     if options.record {
         report::record(root, &tables)?;

@@ -69,7 +69,7 @@ impl Running {
     }
 
     /// Returns the exit status if the program has exited.
-    pub(super) fn ended(&mut self) -> Option<ExitStatus> {
+    fn ended(&mut self) -> Option<ExitStatus> {
         self.child.try_wait().ok().flatten()
     }
 

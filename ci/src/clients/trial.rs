@@ -1,25 +1,17 @@
 //! Runs all example programs against one server through disconnects, restarts and crashes.
 //!
-//! Some programs append payments, each to its own account, and others track the balances of all accounts. Each round
+//! Each program appends payments to its own account, and tracks the balances of all accounts. Each round
 //! submits a batch of payments and injects a fault while they are processed. Afterwards, every payment must be stored
-//! once and counted once by each tracking program, in order.
+//! once and counted once by each program, in order.
 
 use super::books::{Payment, fault_of_balances, fault_of_stream};
 use super::host::{Fault, Host};
-use super::programs::{PROGRAMS, Role};
+use super::programs::PROGRAMS;
 use super::running::Running;
 use crate::error::Failure;
 use std::collections::BTreeMap;
 use std::thread;
 use std::time::{Duration, Instant};
-
-/// The stream of orders, and the stream to which the process manager example appends their payments.
-const ORDERS: &str = "orders";
-const ORDER_PAYMENTS: &str = "payment-orders";
-/// The stream that the `bank_account` example appends to.
-const BANK_ACCOUNT: &str = "account-7";
-/// The number of orders placed in each fault scenario of `ROUNDS`.
-const ORDERS_PLACED: usize = 10;
 
 /// The name and column heading of each fault scenario, in execution order.
 pub(super) const ROUNDS: &[(&str, &str)] = &[
@@ -52,10 +44,6 @@ impl Member {
     fn account(&self) -> &'static str {
         self.running.program.file
     }
-
-    fn is_brief(&self) -> bool {
-        self.running.program.role == Role::Decides
-    }
 }
 
 /// Tests the programs under each fault scenario of `ROUNDS`, and stops after the first scenario with a failure.
@@ -64,7 +52,6 @@ pub(super) fn run(host: &mut Host, running: Vec<Running>) -> Result<Outcome, Fai
         running.into_iter().map(|running| Member { running, made: Vec::new() }).collect();
     let mut outcome = Outcome::new();
     for &(round, _) in ROUNDS {
-        place_orders(host)?;
         work(host, &mut members, round)?;
         let faults = settle(host, &mut members)?;
         for member in &members {
@@ -80,7 +67,7 @@ pub(super) fn run(host: &mut Host, running: Vec<Running>) -> Result<Outcome, Fai
 }
 
 fn work(host: &mut Host, members: &mut [Member], round: &str) -> Result<(), Failure> {
-    for member in members.iter_mut().filter(|member| member.running.program.role.has_payments()) {
+    for member in members.iter_mut() {
         let before = member.made.len();
         for number in before + 1..=before + PAYMENTS {
             let payment = Payment { id: uuid(member.account(), number), amount: number as u64 };
@@ -90,25 +77,13 @@ fn work(host: &mut Host, members: &mut [Member], round: &str) -> Result<(), Fail
         let lines: String = lines.collect();
         member.running.give(&lines);
     }
-    // Programs that exit by themselves are restarted for each fault scenario.
-    for member in members.iter_mut().filter(|member| member.is_brief()) {
-        if member.running.ended().is_some() {
-            let before = host.ask(&["ESVER", BANK_ACCOUNT])?;
-            member.running.restart()?;
-            // Wait for the program's first append, so that the fault comes after it has connected.
-            let begun = Instant::now();
-            while host.ask(&["ESVER", BANK_ACCOUNT])? == before && begun.elapsed() < PATIENCE {
-                thread::sleep(MOMENT);
-            }
-        }
-    }
     thread::sleep(MOMENT);
     match round {
         "cut" => host.strike(Fault::Cut),
         "stop" => host.strike(Fault::Stop),
         "kill" => host.strike(Fault::Kill),
         "pause" => host.strike(Fault::Pause),
-        "again" => members.iter_mut().filter(|it| !it.is_brief()).try_for_each(|member| {
+        "again" => members.iter_mut().try_for_each(|member| {
             member.running.restart()?;
             let account = member.account();
             let lines: String = member.made.iter().map(|payment| line(account, payment)).collect();
@@ -136,17 +111,17 @@ fn settle(host: &Host, members: &mut [Member]) -> Result<BTreeMap<&'static str, 
     }
 }
 
-fn faults(host: &Host, members: &mut [Member]) -> Result<BTreeMap<&'static str, String>, Failure> {
+fn faults(host: &Host, members: &[Member]) -> Result<BTreeMap<&'static str, String>, Failure> {
     let mut faults = BTreeMap::new();
     let mut streams = BTreeMap::new();
-    for member in members.iter().filter(|member| member.running.program.role.has_payments()) {
+    for member in members {
         let stored = stored(host, member.account())?;
         if let Some(fault) = fault_of_stream(&stored, &member.made) {
             faults.insert(member.account(), fault);
         }
         streams.insert(member.account(), stored);
     }
-    for member in members.iter().filter(|member| member.running.program.role.has_balances()) {
+    for member in members {
         let balances = member.running.balances();
         // Compare with the stored payments, so that this program is not blamed for a payment that another one lost.
         let wrong = streams.iter().find_map(|(account, stored)| {
@@ -157,46 +132,7 @@ fn faults(host: &Host, members: &mut [Member]) -> Result<BTreeMap<&'static str, 
             faults.entry(member.account()).or_insert(fault);
         }
     }
-    for member in members.iter_mut() {
-        let fault = match member.running.program.role {
-            Role::Pays | Role::Follows | Role::PaysAndFollows => None,
-            Role::Counts => {
-                // Treat each event as a payment of 1, so that the balance equals the count.
-                let all: usize = streams.values().map(Vec::len).sum();
-                let events = vec![Payment { id: String::new(), amount: 1 }; all];
-                let counts = member.running.balances();
-                fault_of_balances(
-                    counts.get("Paid").map(Vec::as_slice).unwrap_or_default(),
-                    &events,
-                )
-            }
-            Role::Answers => {
-                let amounts = |stream| -> Result<Vec<_>, Failure> {
-                    Ok(stored(host, stream)?.into_iter().map(|payment| payment.amount).collect())
-                };
-                let (placed, paid) = (amounts(ORDERS)?, amounts(ORDER_PAYMENTS)?);
-                (placed != paid).then(|| format!("orders {placed:?} have payments {paid:?}"))
-            }
-            Role::Decides => match member.running.ended() {
-                Some(status) if status.success() => None,
-                _ => Some("it did not exit successfully".to_owned()),
-            },
-        };
-        if let Some(fault) = fault {
-            faults.insert(member.account(), fault);
-        }
-    }
     Ok(faults)
-}
-
-/// Appends the `OrderPlaced` events for one fault scenario. This runs before the fault is injected, because the client
-/// that appends the orders is not under test.
-fn place_orders(host: &Host) -> Result<(), Failure> {
-    let before = stored(host, ORDERS)?.len();
-    (before + 1..=before + ORDERS_PLACED).try_for_each(|number| {
-        let words = ["EAPPEND", ORDERS, "OrderPlaced", "PAYLOAD", &number.to_string()];
-        host.ask(&words).map(drop)
-    })
 }
 
 /// Reads the payments of an account from the server.

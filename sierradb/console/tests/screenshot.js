@@ -1,4 +1,4 @@
-// Takes the README's screenshot while the example shop runs. The shop needs a Python with the package `redis`.
+// Takes the README's screenshot while the example shop runs. The shop needs a Python with the package `sierradb`.
 
 import { spawn } from "node:child_process";
 import { join } from "node:path";
@@ -11,7 +11,7 @@ test("take the screenshot", async (t) => {
   const page = await open(t, browser, server.url, { viewport: { width: 1280, height: 690 }, deviceScaleFactor: 1.5 });
   t.after(() => browser.close());
   const cwd = join(import.meta.dirname, "../../examples/python");
-  const args = ["-m", "shop", server.address, "--dir", folder()];
+  const args = ["-m", "shop", server.address, "--events=80000", "--dir", folder()];
   const shop = spawn(process.env.SIERRADB_TEST_PYTHON ?? "python3", args, { cwd, stdio: "inherit", detached: true });
   try {
     // A second visitor follows the stock of a product, so that there are reads too.

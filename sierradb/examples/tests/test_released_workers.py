@@ -5,9 +5,10 @@ import subprocess
 import sys
 from pathlib import Path
 from typing import Any
+from unittest import TestCase
 
-from server import ServerTestCase
-from worker import Connection
+import sierradb
+from sierradb.testing import Server
 
 WORKERS = Path(__file__).parent / "workers-0.6.0"
 PYTHON = """
@@ -31,7 +32,7 @@ await new Worker(new Connection([process.argv[1]]), "g", async (event) => {
 """
 
 
-class ReleasedWorkerTest(ServerTestCase):
+class ReleasedWorkerTest(TestCase):
     def test_the_python_worker_outlives_changes_of_its_group(self) -> None:
         self.check([sys.executable, "-B", "-c", PYTHON])
 
@@ -39,11 +40,11 @@ class ReleasedWorkerTest(ServerTestCase):
         self.check(["node", "--input-type=module", "--eval", NODE])
 
     def check(self, program: list[str]) -> None:
-        connection = Connection([self.url])
-        self.addCleanup(connection.close)
+        url = f"redis://{self.enterContext(Server()).address}"
+        store = self.enterContext(sierradb.connect(url, timeout=60))
 
         def call(line: str) -> Any:
-            return connection.call(*line.split())
+            return store.call(*line.split())
 
         def expect(streams: set[str]) -> None:
             for _ in range(len(streams)):
@@ -56,7 +57,7 @@ class ReleasedWorkerTest(ServerTestCase):
         written = call("EWRITE * KEY k EVENT a E EVENT poison E EVENT b E EVENT c E")
         partition = written[b"partition_id"]
         pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.DEVNULL, "bufsize": 0}
-        worker = self.enterContext(subprocess.Popen([*program, self.url], cwd=WORKERS, **pipes))
+        worker = self.enterContext(subprocess.Popen([*program, url], cwd=WORKERS, **pipes))
         self.addCleanup(worker.kill)
         expect({"a", "b", "c"})
         call("EGROUP UPDATE g PAUSED yes LEASE 20000")

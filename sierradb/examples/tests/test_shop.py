@@ -4,16 +4,20 @@ import sqlite3
 import subprocess
 import sys
 from contextlib import closing
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from unittest import TestCase
 
-from server import ServerTestCase
+from sierradb.testing import Server
 
 TIMEOUT_SECONDS = 120
 
 
-class ShopTest(ServerTestCase):
+class ShopTest(TestCase):
     def test_totals_are_exact_after_a_kill_and_a_wrong_total_fails_the_next_run(self) -> None:
-        folder = self.folder / "shop"
-        command = [sys.executable, "-u", "-m", "shop", self.url, "--events=1000", "--dir", folder]
+        folder = Path(self.enterContext(TemporaryDirectory()))
+        address = self.enterContext(Server()).address
+        command = [sys.executable, "-u", "-m", "shop", address, "--events=1000", "--dir", folder]
         with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as killed:
             line = killed.stdout.readline()
             killed.kill()

@@ -5,26 +5,28 @@ import fcntl
 import sys
 import time
 from collections.abc import Sequence
-from contextlib import closing
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from pathlib import Path
 
-from redis import RedisError
+import sierradb
 
+from shop.events import EVENTS
 from shop.expected import expected_totals
 from shop.groups import FULFILMENT, Groups
 from shop.orders import EVENTS_PER_ORDER, place
 from shop.projections import NEW_REVENUE, OLD_REVENUE, STATUS, STOCK, Projection
 from shop.state import State
-from worker import Connection
 
-ORDERS_PER_PIPELINE = 100
+CUSTOMER_THREADS = 8
+ORDERS_PER_ROUND = 1000  # limits the queue of the threads
 
 
 def parse_arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="python3 -m shop", description=__doc__)
     add = parser.add_argument
     add("addresses", nargs="*", default=["127.0.0.1:9090"], help="host:port or URL of each node")
-    add("--events", type=int, default=200_000, help="number of events (default: %(default)s)")
+    add("--events", type=int, default=40_000, help="number of events (default: %(default)s)")
     add("--dir", type=Path, default="shop-data", help="the shop's files (default: %(default)s)")
     arguments = parser.parse_args()
     if arguments.events <= 0 or arguments.events % EVENTS_PER_ORDER:
@@ -32,10 +34,11 @@ def parse_arguments() -> argparse.Namespace:
     return arguments
 
 
-def trade(connection: Connection, groups: Groups, state: State, numbers: range) -> None:
-    for start in range(0, len(numbers), ORDERS_PER_PIPELINE):
-        place(connection, state.shop, numbers[start : start + ORDERS_PER_PIPELINE])
-        groups.restart_killed_workers()
+def trade(store: sierradb.Store, state: State, numbers: range) -> None:
+    with ThreadPoolExecutor(CUSTOMER_THREADS) as threads:
+        for start in range(0, len(numbers), ORDERS_PER_ROUND):
+            orders = numbers[start : start + ORDERS_PER_ROUND]
+            list(threads.map(partial(place, store, state.shop), orders))
     print(f"placed {numbers.stop} of {state.orders} orders")
 
 
@@ -59,18 +62,18 @@ def check(groups: Groups, folder: Path, state: State, projections: Sequence[Proj
         print(f"{projection.name} is exact")
 
 
-def run(connection: Connection, groups: Groups, folder: Path, state: State) -> None:
+def run(store: sierradb.Store, groups: Groups, folder: Path, state: State) -> None:
     """Every step is safe to repeat, so a run after a crash starts from the top."""
     projections = [STATUS, STOCK, NEW_REVENUE if state.is_rebuilt else OLD_REVENUE]
     groups.start(FULFILMENT)
     for projection in projections:
         groups.start(projection.name)
-    trade(connection, groups, state, range(state.orders // 2))
+    trade(store, state, range(state.orders // 2))
     if not state.is_rebuilt:
         print(f"rebuilding {OLD_REVENUE.name} as {NEW_REVENUE.name}")
         groups.start(NEW_REVENUE.name)
         projections.append(NEW_REVENUE)
-    trade(connection, groups, state, range(state.orders // 2, state.orders))
+    trade(store, state, range(state.orders // 2, state.orders))
     show_revenue(folder, state)
     groups.wait_until_caught_up(FULFILMENT)  # after this, no more events are appended
     check(groups, folder, state, projections)
@@ -89,20 +92,18 @@ def main() -> None:
             fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
             sys.exit(f"another shop is running in {folder}; use another --dir")
-        connection = Connection(arguments.addresses)
-        database_id = connection.call("HELLO")[b"database_id"].decode()
-        state = State.load_or_create(folder, database_id, orders)
-        if (state.database_id, state.orders) != (database_id, orders):
-            sys.exit(f"{folder} belongs to another database or --events; use another --dir")
-        with closing(Groups(arguments.addresses, folder, state)) as groups:
-            run(connection, groups, folder, state)
+        with sierradb.connect(arguments.addresses, events=EVENTS) as store:
+            state = State.load_or_create(folder, store.database_id, orders)
+            if (state.database_id, state.orders) != (store.database_id, orders):
+                sys.exit(f"{folder} belongs to another database or --events; use another --dir")
+            run(store, Groups(store, state.shop, folder), folder, state)
     print(f"all totals of {arguments.events} events are exact ({time.monotonic() - began:.1f} s)")
 
 
 if __name__ == "__main__":
     try:
         main()
-    except RedisError as error:
-        sys.exit(f"the server refused a request: {error}")
+    except sierradb.Error as error:
+        sys.exit(f"a request failed: {error}")
     except KeyboardInterrupt:
         sys.exit("interrupted; run the same command again to continue")

@@ -3,7 +3,7 @@
 from collections import Counter
 from typing import Any
 
-from shop.orders import DELIVERY_SIZE, PRICES, invent
+from shop.orders import DELIVERY_SIZE, PRICES, invent, is_declined
 
 
 def expected_totals(orders: int) -> dict[str, dict[Any, int]]:
@@ -12,7 +12,7 @@ def expected_totals(orders: int) -> dict[str, dict[Any, int]]:
     by_product: Counter[str] = Counter()
     by_customer: Counter[int] = Counter()
     for order in map(invent, range(orders)):
-        if order.is_declined:
+        if is_declined(order):
             status["OrderCancelled at version 1"] += 1
             stock[order.product] += DELIVERY_SIZE
         else:

@@ -1,22 +1,18 @@
-"""The process manager, which ships paid orders and cancels the others."""
+"""The process manager, which ships paid orders and cancels the others.
 
-import json
+Its write ids and their content follow from the payment, so a repeated delivery stores nothing.
+"""
 
-from shop.orders import write
-from worker import Connection, Event
+from sierradb import Event, Store
+
+from shop.events import OrderCancelled, OrderShipped, PaymentDeclined, StockTaken
 
 
-def fulfil(connection: Connection, shop: str, event: Event) -> None:
-    """Reacts to a payment. Write ids and content follow from it, so a repeat stores nothing."""
-    order = json.loads(event.payload)
-    cause = f"{event.stream_id}/{event.stream_version}"
-    order_stream = f"order-{shop}-{order['number']}"
-    if event.event_name == "PaymentDeclined":
-        writes = [write(f"cancel/{cause}", order_stream, "OrderCancelled", {})]
+def fulfil(store: Store, shop: str, event: Event) -> None:
+    payment, cause = event.data, f"{event.stream}/{event.version}"
+    order, stock = f"order-{shop}-{payment.number}", f"stock-{shop}-{payment.product}"
+    if isinstance(payment, PaymentDeclined):
+        store.append(order, OrderCancelled(), id=f"cancel/{cause}")
     else:
-        taken = {"product": order["product"], "quantity": order["quantity"]}
-        writes = [
-            write(f"take/{cause}", f"stock-{shop}-{order['product']}", "StockTaken", taken),
-            write(f"ship/{cause}", order_stream, "OrderShipped", {}),
-        ]
-    connection.call_all(writes)
+        store.append(stock, StockTaken(payment.product, payment.quantity), id=f"take/{cause}")
+        store.append(order, OrderShipped(), id=f"ship/{cause}")

@@ -4,54 +4,34 @@ Each order number stands for four events. Nine orders in ten are placed, paid, t
 shipped. The tenth is placed, declined and cancelled, and a supplier delivers stock at that time.
 """
 
-import json
 import random
-from dataclasses import asdict, dataclass
 
-from worker import Command, Connection
+from sierradb import Store
+
+from shop.events import OrderPlaced, PaymentDeclined, PaymentReceived, StockDelivered
 
 EVENTS_PER_ORDER = 4
 DELIVERY_SIZE = 40
 PRICES = {"kettle": 3900, "lamp": 2450, "mug": 799, "rug": 12000, "stool": 4525}
 
 
-@dataclass(frozen=True)
-class Order:
-    number: int
-    customer: int
-    product: str
-    quantity: int
-    cents: int
-
-    @property
-    def is_declined(self) -> bool:
-        return self.number % 10 == 9
+def is_declined(order: OrderPlaced) -> bool:
+    return order.number % 10 == 9
 
 
-def invent(number: int) -> Order:
+def invent(number: int) -> OrderPlaced:
     """Returns the same order in every run, so that a repeated write has the same content."""
     chance = random.Random(number)
     product, quantity = chance.choice(list(PRICES)), chance.randint(1, 5)
-    return Order(number, chance.randrange(500), product, quantity, quantity * PRICES[product])
+    return OrderPlaced(number, chance.randrange(500), product, quantity, quantity * PRICES[product])
 
 
-def write(write_id: str, stream: str, name: str, payload: object, version: str = "any") -> Command:
-    """Builds an append that the server stores only once, however often it is sent."""
-    options = ("EXPECTED_VERSION", version, "PAYLOAD", json.dumps(payload))
-    return ("EWRITE", write_id, "EVENT", stream, name, *options)
-
-
-def place(connection: Connection, shop: str, numbers: range) -> None:
-    """Appends some orders, and then their payments and the deliveries."""
-    placed, later = [], []
-    for order in map(invent, numbers):
-        number, payload = order.number, asdict(order)
-        placed.append(write("place", f"order-{shop}-{number}", "OrderPlaced", payload, "empty"))
-        outcome = "PaymentDeclined" if order.is_declined else "PaymentReceived"
-        later.append(write("pay", f"payment-{shop}-{number}", outcome, payload, "empty"))
-        if order.is_declined:
-            delivery = {"product": order.product, "quantity": DELIVERY_SIZE}
-            stream = f"stock-{shop}-{order.product}"
-            later.append(write(f"deliver-{number}", stream, "StockDelivered", delivery))
-    connection.call_all(placed)
-    connection.call_all(later)
+def place(store: Store, shop: str, number: int) -> None:
+    """Appends an order and its payment. The ids make sure that a second run stores nothing."""
+    order, name = invent(number), f"{shop}-{number}"
+    outcome = PaymentDeclined if is_declined(order) else PaymentReceived
+    store.append(f"order-{name}", order, expect="empty", id=f"place/{name}")
+    store.append(f"payment-{name}", outcome(**vars(order)), expect="empty", id=f"pay/{name}")
+    if is_declined(order):
+        delivery = StockDelivered(order.product, DELIVERY_SIZE)
+        store.append(f"stock-{shop}-{order.product}", delivery, id=f"deliver/{name}")

@@ -4,7 +4,6 @@ Every handler sets values instead of adding to them, so a repeated event changes
 depends on the order of events in different streams.
 """
 
-import json
 import sqlite3
 from collections.abc import Callable
 from contextlib import closing
@@ -12,7 +11,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from worker import Event
+from sierradb import Event
 
 
 @dataclass(frozen=True)
@@ -23,12 +22,17 @@ class Projection:
     query: str
 
     def open(self, folder: Path) -> sqlite3.Connection:
-        """Opens the file. Each statement commits before the worker acknowledges its event."""
-        db = sqlite3.connect(folder / f"{self.name}.sqlite", timeout=60, isolation_level=None)
+        db = sqlite3.connect(folder / f"{self.name}.sqlite", timeout=60, check_same_thread=False)
         db.execute("PRAGMA journal_mode = WAL")
         db.execute("PRAGMA synchronous = NORMAL")  # survives kill -9; use FULL against power loss
         db.execute(f"CREATE TABLE IF NOT EXISTS model ({self.columns})")
         return db
+
+    def commit(self, db: sqlite3.Connection, events: list[Event]) -> None:
+        """Applies a batch in one transaction, before the worker acknowledges it."""
+        with db:
+            for event in events:
+                self.apply(db, event)
 
     def totals(self, folder: Path) -> dict[Any, int]:
         with closing(self.open(folder)) as db:
@@ -41,15 +45,14 @@ def apply_status(db: sqlite3.Connection, event: Event) -> None:
         """INSERT INTO model VALUES (?, ?, ?) ON CONFLICT DO UPDATE
            SET status = excluded.status, version = excluded.version
            WHERE excluded.version > version""",
-        (event.stream_id, event.event_name, event.stream_version),
+        (event.stream, event.type, event.version),
     )
 
 
 def apply_stock(db: sqlite3.Connection, event: Event) -> None:
     """Keeps one row for each movement of stock."""
-    movement = json.loads(event.payload)
-    sign = 1 if event.event_name == "StockDelivered" else -1
-    row = (movement["product"], event.stream_version, sign * movement["quantity"])
+    sign = 1 if event.type == "StockDelivered" else -1
+    row = (event.data.product, event.version, sign * event.data.quantity)
     db.execute("INSERT OR IGNORE INTO model VALUES (?, ?, ?)", row)
 
 
@@ -57,12 +60,11 @@ def revenue_by(name: str, field: str) -> Projection:
     """Joins orders with their payments. Whichever event arrives first creates the row."""
 
     def apply(db: sqlite3.Connection, event: Event) -> None:
-        order = json.loads(event.payload)
-        column = field if event.event_name == "OrderPlaced" else "cents"
+        column = field if event.type == "OrderPlaced" else "cents"
         db.execute(
             f"""INSERT INTO model (number, {column}) VALUES (?, ?)
                 ON CONFLICT DO UPDATE SET {column} = excluded.{column}""",
-            (order["number"], order[column]),
+            (event.data.number, getattr(event.data, column)),
         )
 
     query = f"SELECT {field}, sum(cents) FROM model WHERE cents NOTNULL GROUP BY 1"

@@ -16,19 +16,17 @@ from sierradb.testing import Server
 HERE = Path(__file__).parent
 
 
-def output_of(program: str) -> str:
+def output_of(program: str, *arguments: str) -> str:
     """Runs a program as if OpenTelemetry were not installed."""
     program = f"import sys; sys.modules['opentelemetry'] = None\n{program}"
-    return subprocess.check_output([sys.executable, "-c", program], text=True, timeout=60)
+    command = [sys.executable, "-c", program, *arguments]
+    return subprocess.check_output(command, text=True, timeout=60)
 
 
 class SetupTest(TestCase):
     def test_the_bank_prints_its_statements(self) -> None:
         with Server(key_rule="single") as server:
-            program = (HERE / "bank.py").read_text()
-            for placeholder in ("db1:9090", "db2:9090"):
-                program = program.replace(placeholder, server.address)
-            printed = output_of(program)
+            printed = output_of((HERE.parent / "examples/bank.py").read_text(), server.address)
         self.assertEqual(printed, "account-ada 100\naccount-ada 30\naccount-bob 30\n")
 
     def test_the_readme_prints_the_balance(self) -> None:

@@ -1,6 +1,6 @@
-//! Runs the examples of the guide's pages on filters, conditions, keys, snapshots and retention against a server.
+//! Runs the `redis-cli` examples of the guide, and tests its recipes with the commands of `SierraClient`.
 //!
-//! Each Rust block of these pages is a function of this file, and a test checks that the two texts are equal.
+//! `sierradb/examples/tests/test_guide.py` runs the programs that the guide shows, which use `Store`.
 
 use std::process::Command;
 
@@ -21,7 +21,6 @@ const FINDING: &str = include_str!("../../../../docs/guide/finding-events.md");
 const CONDITIONS: &str = include_str!("../../../../docs/guide/conditions.md");
 const KEYS: &str = include_str!("../../../../docs/guide/keys.md");
 const RETENTION: &str = include_str!("../../../../docs/guide/retention.md");
-const SNAPSHOTS: &str = include_str!("../../../../docs/guide/snapshots.md");
 
 /// The number of concurrent writer threads in the tests of conditional writes.
 const WRITERS: u64 = 16;
@@ -126,17 +125,6 @@ fn balance(client: &SierraClient, account: &str) -> Result<i64, Box<dyn std::err
         client.save_snapshot(account, schema, last, balance.to_string())?;
     }
     Ok(balance)
-}
-
-#[test]
-fn rust_examples_in_the_guide_match_the_tested_functions() {
-    let pages = [FINDING, CONDITIONS, KEYS, SNAPSHOTS].concat();
-    let blocks = pages.split("```rust\n").skip(1).map(|rest| rest.split_once("```").unwrap().0);
-    let blocks: Vec<_> = blocks.collect();
-    assert_eq!(blocks.len(), 5);
-    for block in blocks {
-        assert!(include_str!("guide.rs").contains(block), "this block is not tested:\n{block}");
-    }
 }
 
 #[test]

@@ -1,4 +1,7 @@
-"""Appends payments from stdin while it maintains the balances in a file."""
+"""Appends payments while it maintains the balances in a file, with redis-py alone.
+
+The argument is the server's URL. Each line of stdin is a payment: <UUID> <account> <amount>.
+"""
 
 import asyncio
 import json
@@ -9,9 +12,8 @@ from typing import Any
 
 import redis.asyncio
 
-client = redis.asyncio.Redis(
-    port=9090, protocol=3, decode_responses=True, encoding_errors="replace"
-)
+URL = sys.argv[1] if sys.argv[1:] else "redis://127.0.0.1:9090"
+client = redis.asyncio.from_url(URL, protocol=3, decode_responses=True, encoding_errors="replace")
 STATE_FILE = Path("balances.json")
 
 

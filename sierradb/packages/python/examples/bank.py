@@ -1,5 +1,9 @@
-"""A small bank. The tests run it against their own server, and mypy checks it."""
+"""Transfers money between two accounts, and prints their statements. A second run changes nothing.
 
+The arguments are the addresses of a database with the key rule `single`.
+"""
+
+import sys
 from dataclasses import dataclass
 
 import sierradb
@@ -20,7 +24,7 @@ def evolve(balance: int, event: Deposited | Withdrawn) -> int:
 
 
 account = sierradb.Model(lambda: 0, evolve, snapshot="balance-1")
-store = sierradb.connect(["db1:9090", "db2:9090"], events=[Deposited, Withdrawn])
+store = sierradb.connect(sys.argv[1:], events=[Deposited, Withdrawn])
 
 
 def transfer(request: str, source: str, target: str, amount: int) -> sierradb.Receipt:

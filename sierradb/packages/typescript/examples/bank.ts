@@ -1,3 +1,6 @@
+// Transfers money between two accounts, and prints their statements. A second run changes nothing.
+// The arguments are the addresses of a database with the key rule `single`.
+
 import { connect, type Model } from "sierradb";
 
 type BankEvent =
@@ -9,7 +12,7 @@ const account: Model<number, BankEvent> = {
   evolve: (balance, { type, data }) => balance + (type === "Deposited" ? data.amount : -data.amount),
   snapshot: "balance-1",
 };
-const store = await connect<BankEvent>(["db1:9090", "db2:9090"]);
+const store = await connect<BankEvent>(process.argv.slice(2));
 
 const transfer = (id: string, source: string, target: string, amount: number) =>
   store.transact(async (tx) => {
