@@ -43,6 +43,7 @@ nav:
       - Snapshots of aggregates: guide/snapshots.md
       - The Python library eventsourcing: guide/python.md
       - Embedding in Rust: guide/embedded.md
+      - From KurrentDB or Marten: guide/other-stores.md
       - Migrating from 0.3.1: guide/migration.md
       - Frequently asked questions: guide/questions.md
       - Glossary: guide/glossary.md
