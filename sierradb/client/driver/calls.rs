@@ -55,6 +55,7 @@ impl Driver {
                 let store = wait!(Store::connect_with(arguments::connect(call), Json))?;
                 self.store.insert(store).database_id().to_string().into()
             }
+            "erase" => wait!(store().erase(stream.unwrap(), call["reason"].as_str()))?.into(),
             "close" => wait!(store().close())?.into(),
             "call" => replies::plain(wait!(store().call(texts(&call["words"])))?),
             "append" => {

@@ -23,8 +23,8 @@ impl From<Error> for Failure {
 pub(crate) fn failure(failure: Failure) -> Value {
     let Failure::Store(error) = failure else { return json!({ "kind": "Rejected" }) };
     let mut fields = match &error {
-        Error::Conflict { stream, expected, actual, sequence, .. } => json!({
-            "stream": stream, "sequence": sequence,
+        Error::Conflict { stream, expected, actual, sequence, already_exists, .. } => json!({
+            "stream": stream, "sequence": sequence, "already_exists": already_exists,
             "expected": expected.map(version), "actual": actual.map(version),
         }),
         Error::OutcomeUnknown { id, .. } => json!({ "id": id }),
@@ -69,6 +69,7 @@ pub(crate) fn event(it: Event<Bank>) -> Value {
         "partition": it.partition.get(), "sequence": it.sequence, "is_erased": it.is_erased,
         "time": it.time.duration_since(UNIX_EPOCH).unwrap().as_millis(),
         "position": it.position.map(|it| it.to_string()), "delivery": it.delivery,
+        "erased_ids": it.erased_ids.iter().map(ToString::to_string).collect::<Value>(),
     })
 }
 

@@ -36,7 +36,7 @@ async fn transfer(
     amount: i64,
 ) -> Result<Receipt, BoxError> {
     store
-        .transact(Some(request), async |tx| {
+        .transact(Some(&format!("transfer/{request}")), async |tx| {
             if tx.load(&ACCOUNT, source).await? < amount {
                 return Err("insufficient funds".into());
             }

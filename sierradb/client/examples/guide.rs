@@ -43,9 +43,9 @@ async fn orders(addresses: &[&str]) -> Result<(), BoxError> {
 
     let store = Store::<Order>::connect(addresses).await?;
     let placed = Order::OrderPlaced { total: 99 };
-    store.append("order-7", [placed], ExpectedVersion::Empty, Some("request-1")).await?;
+    store.append("order-7", [placed], ExpectedVersion::Empty, Some("place/7")).await?;
     let shipped = Order::OrderShipped { carrier: "post".into() };
-    store.append("order-7", [shipped], ExpectedVersion::Exact(0), Some("request-2")).await?;
+    store.append("order-7", [shipped], ExpectedVersion::Exact(0), Some("ship/7")).await?;
     let mut events = store.read("order-7", ReadOptions::new());
     while let Some(event) = events.next().await? {
         println!("{} {}", event.version, event.event_type);
@@ -75,6 +75,13 @@ async fn orders(addresses: &[&str]) -> Result<(), BoxError> {
         Ok(())
     })?;
     mailer.wait(&receipt, Duration::from_secs(30)).await?;
+
+    store.erase("order-8", Some("request-2291")).await?;
+    let filter = Selector::new().prefix("sierradb.erased.");
+    let mut notices = store.read_all(ReadAllOptions::new().filter(filter));
+    while let Some(notice) = notices.next().await? {
+        println!("{} erased", notice.erased_ids.len());
+    }
     Ok(worker.stop().await?)
 }
 
@@ -103,13 +110,14 @@ async fn enrol(store: &Store<School>, course: u64, student: u64) -> Result<(), B
 
 async fn register(store: &Store<School>, id: &str, user: u64, name: &str) -> Result<bool, Error> {
     let (users, tag) = (store.keyed("users"), format!("name:{}", name.to_lowercase()));
-    let write = users.transact(Some(id), async |tx| {
+    let id = format!("register/{id}");
+    let write = users.transact(Some(&id), async |tx| {
         tx.require_none(Selector::new().tag(&tag))?;
         let event = NewEvent::new(School::Registered { name: name.into() }).tag(&tag);
         tx.append(&format!("user-{user}"), [event])
     });
     match write.await {
-        Err(Error::Conflict { .. }) => Ok(false),
+        Err(Error::Conflict { already_exists: true, .. }) => Ok(false),
         outcome => outcome.map(|_| true),
     }
 }

@@ -5,6 +5,7 @@
 mod admin;
 mod codec;
 mod consumer;
+mod erase;
 mod error;
 mod event;
 mod filter;
@@ -200,6 +201,17 @@ impl<E> Store<E> {
     /// Fails with [`Error::Invalid`] if the group exists with other options.
     pub async fn group(&self, name: &str, options: GroupOptions) -> Result<Group<E>, Error> {
         Group::open(self, name, options).await
+    }
+
+    /// Permanently erases the content of a stream and of its snapshots on all nodes. The reason is stored for good, so it
+    /// must not contain personal data.
+    ///
+    /// # Errors
+    ///
+    /// Fails with [`Error::NotFound`] if the store's key has no such stream, and with [`Error::Unavailable`] if a node may
+    /// still hold the content after the timeout. Repeating the call finishes the erasure.
+    pub async fn erase(&self, stream: &str, reason: Option<&str>) -> Result<(), Error> {
+        erase::stream(&self.scope, stream, reason).await
     }
 
     /// Returns the commands for erasure, retention and the cluster.

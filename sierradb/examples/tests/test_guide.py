@@ -23,6 +23,7 @@ PAGES = [
     "event-sourcing",
     "finding-events",
     "keys",
+    "personal-data",
     "snapshots",
 ]
 SOURCES = {
@@ -39,6 +40,7 @@ order-7 OrderShipped
 order-8 OrderPlaced
 confirming order-7
 confirming order-8
+1 erased
 10 the course is full
 17 registered
 18 refused

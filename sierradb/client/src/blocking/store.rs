@@ -91,6 +91,11 @@ impl<E> Store<E> {
         }
     }
 
+    /// Permanently erases a stream and its snapshots. See [`store::Store::erase`].
+    pub fn erase(&self, stream: &str, reason: Option<&str>) -> Result<(), Error> {
+        self.runtime.block_on(self.inner.erase(stream, reason))
+    }
+
     /// Finds the receipt of a write. See [`store::Store::written`].
     pub fn written(&self, id: &str, stream: Option<&str>) -> Result<Option<Receipt>, Error> {
         self.runtime.block_on(self.inner.written(id, stream))

@@ -1,6 +1,5 @@
 //! The commands for erasure, retention and the cluster, in their async and blocking forms.
 
-use redis::Cmd;
 use sierradb_protocol::command::{ECluster, EErasure, ERetain, ErasureCursor, RetentionRule};
 use sierradb_protocol::reply::{
     BucketLeader, BucketState, ClusterNode, ClusterStatus, Erased, ErasurePage, ListedRule,
@@ -9,10 +8,10 @@ use sierradb_protocol::reply::{
 use sierradb_protocol::{AnyCommand, Command, Value};
 use uuid::Uuid;
 
+use super::erase;
 use super::error::Error;
 use super::session::{Route, Scope, Sending, words};
 use crate::convert;
-use crate::limits::REMOVAL_TIMEOUT;
 use crate::repeat::blocks_for;
 
 /// The commands for erasure, retention and the cluster, which need the permission `@admin`.
@@ -36,12 +35,6 @@ impl Admin {
 
     async fn cluster(&self, command: ECluster) -> Result<Value, Error> {
         self.run(Command::ECluster(command).into()).await
-    }
-
-    async fn erase(&self, mut words: Cmd, reason: Option<&str>) -> Result<Erased, Error> {
-        words.arg(self.0.key_words()).arg(reason.map(|it| ("REASON", it)));
-        let how = Sending { route: Route::Dedicated, block: REMOVAL_TIMEOUT, ..Sending::default() };
-        Ok(Erased::read(&self.0.session.send(words, how).await?)?)
     }
 }
 
@@ -72,16 +65,11 @@ macro_rules! commands {
 
 commands! {
     /// Permanently erases the payload, metadata and tags of 1 to 1,000 events. The reason is stored for good, so it must
-    /// not contain personal data. The reply tells whether the erasure is complete.
+    /// not contain personal data. The reply tells whether the erasure is complete. For a whole stream, use
+    /// [`Store::erase`](super::Store::erase).
     fn erase_events(&self, ids: &[Uuid], reason: Option<&str>) -> Erased {
         let ids: Vec<_> = ids.iter().map(Uuid::to_string).collect();
-        self.erase(words!["EERASE", ids], reason).await
-    }
-
-    /// Erases all events of a stream, like [`erase_events`](Self::erase_events). Its snapshots are in the stream
-    /// `snapshot-<stream>`, which needs another call.
-    fn erase_stream(&self, stream: &str, reason: Option<&str>) -> Erased {
-        self.erase(words!["EERASE", "STREAM", stream], reason).await
+        erase::send(&self.0, words!["EERASE", ids], reason).await
     }
 
     /// Returns a page of the events of all keys that have a tag, including trimmed ones. Start with the default cursor.

@@ -15,6 +15,7 @@ pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
 #[expect(missing_docs, reason = "each variant describes its fields")]
 pub enum Error {
     /// `stream` has the version `actual` instead of `expected`, or the event at `sequence` broke a condition.
+    /// `already_exists` means that `require_none` found an event, so that a retry would fail too.
     #[non_exhaustive]
     Conflict {
         message: String,
@@ -22,6 +23,7 @@ pub enum Error {
         expected: Option<ExpectedVersion>,
         actual: Option<CurrentVersion>,
         sequence: Option<u64>,
+        already_exists: bool,
     },
     /// The id belongs to another write.
     #[non_exhaustive]
@@ -97,11 +99,31 @@ impl Error {
         actual: CurrentVersion,
     ) -> Self {
         let (stream, expected, actual) = (Some(stream.to_owned()), Some(expected), Some(actual));
-        Self::Conflict { message, stream, expected, actual, sequence: None }
+        Self::Conflict { message, stream, expected, actual, sequence: None, already_exists: false }
     }
 
     pub(super) fn broken_condition(message: String, sequence: Option<u64>) -> Self {
-        Self::Conflict { message, stream: None, expected: None, actual: None, sequence }
+        Self::Conflict {
+            message,
+            stream: None,
+            expected: None,
+            actual: None,
+            sequence,
+            already_exists: false,
+        }
+    }
+
+    /// Replaces the server's message, which quotes the filter. Its tags can be personal data.
+    pub(super) fn already_exists(sequence: Option<u64>) -> Self {
+        let message = "an event that require_none forbids already exists".into();
+        Self::Conflict {
+            message,
+            stream: None,
+            expected: None,
+            actual: None,
+            sequence,
+            already_exists: true,
+        }
     }
 
     /// Reports that the write `id` may be stored despite this error.

@@ -15,6 +15,9 @@ use super::codec::{Codec, undecodable};
 use super::error::Error;
 use crate::snapshot;
 
+const NOTICE_TYPE: &str = "sierradb.erased";
+const NOTICE_PREFIX: &[u8] = b"sierradb.erased.";
+
 /// A stored event.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
@@ -39,6 +42,8 @@ pub struct Event<E> {
     pub time: SystemTime,
     /// Whether its content is erased.
     pub is_erased: bool,
+    /// The ids of the erased events if this is an erasure notice, and otherwise empty.
+    pub erased_ids: Vec<Uuid>,
     /// Its place in the order of all events. Only [`read_all`](super::Store::read_all) sets it.
     pub position: Option<Position>,
     /// The fencing token of a consumer group. Only workers set it.
@@ -51,6 +56,7 @@ pub(super) type RawEvent = Event<Bytes>;
 
 impl RawEvent {
     pub(super) fn new(stored: TaggedEvent) -> Self {
+        let erased_ids = erased_ids(&stored);
         let TaggedEvent { event, tags, is_erased, .. } = stored;
         let text = |bytes: &Bytes| String::from_utf8_lossy(bytes).into_owned();
         Self {
@@ -64,6 +70,7 @@ impl RawEvent {
             sequence: event.partition_sequence,
             time: SystemTime::UNIX_EPOCH + Duration::from_millis(event.timestamp_ms),
             is_erased,
+            erased_ids,
             position: None,
             delivery: None,
             metadata: event.metadata,
@@ -75,6 +82,15 @@ impl RawEvent {
             && stored.stream_id.starts_with(snapshot::STREAM_PREFIX.as_bytes());
         (!is_snapshot).then(|| Self::new(stored))
     }
+}
+
+/// Reads the payload `{"event_ids":["…"]}` of a notice, also without the feature `json`.
+fn erased_ids(event: &TaggedEvent) -> Vec<Uuid> {
+    // Permissions protect only the streams of notices. Any writer can use their type.
+    if event.event_name != NOTICE_TYPE || !event.stream_id.starts_with(NOTICE_PREFIX) {
+        return Vec::new();
+    }
+    event.payload.split(|it| *it == b'"').filter_map(|it| Uuid::try_parse_ascii(it).ok()).collect()
 }
 
 pub(super) fn decode<E>(
@@ -95,6 +111,7 @@ pub(super) fn decode<E>(
             sequence: raw.sequence,
             time: raw.time,
             is_erased: raw.is_erased,
+            erased_ids: raw.erased_ids,
             position: raw.position,
             delivery: raw.delivery,
             metadata: raw.metadata,

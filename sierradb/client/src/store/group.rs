@@ -51,6 +51,14 @@ impl<E> Group<E> {
                 message: message + "; to open an existing group, pass no options",
                 code,
             }),
+            Err(Error::Invalid { message, code })
+                if message.contains("exists with other arguments") =>
+            {
+                let message = format!(
+                    "{message}. In this package, call group.update for settings, or group.seek for the filter, start or lanes"
+                );
+                Err(Error::Invalid { message, code })
+            }
             reply => reply.map(|_| group),
         }
     }

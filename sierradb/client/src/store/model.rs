@@ -67,7 +67,7 @@ impl<S, E> Model<S, E> {
     /// Turns on snapshots in any format. Change `schema` whenever the state's format or `evolve` changes.
     ///
     /// A load tries to save a snapshot after applying 100 events or more, and only logs a failure. **A snapshot keeps the
-    /// data of erased events,** so erase the stream `snapshot-<stream>` too.
+    /// data of erased events,** unless [`Store::erase`] has erased their stream.
     #[must_use]
     pub const fn snapshot_with(
         self,
@@ -215,7 +215,10 @@ impl<'a> Replay<'a> {
 
     fn removed(&self, what: &str) -> Error {
         Error::Removed {
-            message: format!("stream {:?} has {what}", self.stream),
+            message: format!(
+                "stream {:?} has {what}: match Removed and treat the entity as deleted, or use read to get the remaining events",
+                self.stream
+            ),
             stream: self.stream.to_owned(),
         }
     }

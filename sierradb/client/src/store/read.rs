@@ -5,7 +5,7 @@
 use std::collections::VecDeque;
 
 use sierradb_protocol::reply::{Fields, TaggedBatch, TaggedEvent, read_positioned};
-use sierradb_protocol::{Filter, Position, Value};
+use sierradb_protocol::{ErrorCode, Filter, Position, Value};
 use uuid::Uuid;
 
 use super::Store;
@@ -60,6 +60,7 @@ impl<E> Reader<E> {
     /// # Errors
     ///
     /// Fails if the options are invalid, the request fails, or an event of the page cannot be decoded.
+    /// A reader that follows new events waits through outages, but reports corruption.
     pub async fn next_page(&mut self) -> Result<Option<Vec<Event<E>>>, Error> {
         self.fill().await?;
         Ok((!self.events.is_empty()).then(|| std::mem::take(&mut self.events).into()))
@@ -69,7 +70,16 @@ impl<E> Reader<E> {
         while self.events.is_empty()
             && (self.pager.progress.follows || !self.pager.progress.is_at_end)
         {
-            let (events, progress) = self.pager.fetch(&self.store.scope).await?;
+            let (events, progress) = match self.pager.fetch(&self.store.scope).await {
+                Err(error @ Error::Unavailable { code, .. })
+                    if self.pager.progress.follows && code != Some(ErrorCode::ReadErr) =>
+                {
+                    tracing::warn!(%error, "failed to follow events, retrying");
+                    ambient::sleep(POLL).await;
+                    continue;
+                }
+                page => page?,
+            };
             self.events = event::decode(&*self.store.codec, events)?.into();
             self.pager.progress = progress;
         }

@@ -54,7 +54,7 @@ pub(crate) type Boxed<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 /// The state that a store shares with its clones, readers, groups and workers.
 pub(super) struct Session {
     client: SierraClient,
-    timeout: Duration,
+    pub(super) timeout: Duration,
     pub(super) database_id: Uuid,
     pub(super) hooks: Hooks,
     pub(super) workers: Workers,
@@ -146,8 +146,9 @@ impl Session {
         }
         let info = match self.request(words!["INFO", "server"]).await {
             Err(Error::Denied { message, code }) => {
-                let message =
-                    format!("failed to read the key rule ({message}): use store.keyed(name)");
+                let message = format!(
+                    "failed to read the key rule ({message}): grant the user +info. A keyed store does not need it, but existing streams keep their key"
+                );
                 return Err(Error::Denied { message, code });
             }
             info => info?,

@@ -267,7 +267,7 @@ impl<'a> Transacting<'a> {
             Err(conflict @ Error::Conflict { sequence, .. }) => {
                 // With unchanged reads, another run would break `require_none` again.
                 if forbids && sequence.is_some() && decision.find_change(scope).await?.is_none() {
-                    return Err(conflict);
+                    return Err(Error::already_exists(sequence));
                 }
                 self.run_again(conflict).await
             }
@@ -322,7 +322,7 @@ async fn search(
 async fn search_key(scope: &Scope) -> Result<&str, Error> {
     if scope.key.is_none() && !scope.session.is_single().await? {
         return Err(Error::invalid(
-            "query and require_none search one key: use store.keyed(name), or a database created with --key-rule single",
+            "query and require_none search one key: use a database created with --key-rule single, or store.keyed(name) for new streams. Existing streams keep their key, and load as empty under another one",
         ));
     }
     // Under that rule, every name gives the same key.

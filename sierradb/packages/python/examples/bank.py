@@ -34,7 +34,7 @@ def transfer(request: str, source: str, target: str, amount: int) -> sierradb.Re
         tx.append(source, Withdrawn(amount))
         tx.append(target, Deposited(amount))
 
-    return store.transact(decide, id=request)
+    return store.transact(decide, id=f"transfer/{request}")
 
 
 store.append("account-ada", Deposited(100), id="open")

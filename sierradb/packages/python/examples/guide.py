@@ -20,8 +20,8 @@ class OrderShipped:
 
 
 store = sierradb.connect(addresses, events=[OrderPlaced, OrderShipped])
-store.append("order-7", OrderPlaced(99), expect="empty", id="request-1")
-store.append("order-7", OrderShipped("post"), expect=0, id="request-2")
+store.append("order-7", OrderPlaced(99), expect="empty", id="place/7")
+store.append("order-7", OrderShipped("post"), expect=0, id="ship/7")
 for event in store.read("order-7"):
     print(event.version, event.type)
 
@@ -38,6 +38,10 @@ for event in store.read_all(shipments, sierradb.Filter(tags="customer:3")):
 mailer = store.group("mailer", prefix="order-", type=OrderPlaced, tries=5, revisit=30)
 worker = mailer.start(lambda event: print("confirming", event.stream))
 mailer.wait(receipt)
+
+store.erase("order-8", reason="request-2291")
+for notice in store.read_all(prefix="sierradb.erased."):
+    print(len(notice.erased_ids), "erased")
 store.close()
 
 
@@ -81,9 +85,11 @@ def register(request: str, user: int, name: str) -> bool:
         tx.append(f"user-{user}", sierradb.NewEvent(Registered(name), tags=tag))
 
     try:
-        store.keyed("users").transact(decide, id=request)
-    except sierradb.Conflict:
-        return False
+        store.keyed("users").transact(decide, id=f"register/{request}")
+    except sierradb.Conflict as conflict:
+        if conflict.already_exists:
+            return False
+        raise
     return True
 
 

@@ -70,7 +70,7 @@ class Driver:
                 connect = sierradb.connect if self.is_blocking else sierradb.asyncio.connect
                 self.store = await result(connect(events=EVENTS, **arguments))
                 return self.store.database_id
-            case "close" | "written":
+            case "close" | "written" | "erase":
                 return await result(getattr(store, name)(**arguments))
             case "call":
                 return await result(store.call(*arguments["words"]))

@@ -30,6 +30,22 @@ class BadInputTest(StoreTestCase):
             self.store.call("EAPPEND", "snapshot-a", "Snapshot", *content)
             self.assertEqual(self.store.load(Model(int, add, snapshot="v1"), "a"), (1, 0))
 
+    def test_the_error_for_a_dict_asks_for_a_dataclass(self) -> None:
+        self.assertRaisesRegex(Invalid, "use a dataclass", self.store.append, "a", {"amount": 1})
+
+    def test_the_error_for_other_group_settings_names_update(self) -> None:
+        self.store.group("g", tries=3)
+        self.assertRaisesRegex(Invalid, r"group\.update", self.store.group, "g", tries=4)
+
+    def test_the_error_of_require_none_does_not_quote_the_tag(self) -> None:
+        def decide(tx: Transaction) -> None:
+            tx.require_none(tags="ada@example.org")
+            tx.append("a", NewEvent(Paid(1), tags="ada@example.org"))
+
+        users = self.store.keyed("users")
+        users.transact(decide)
+        self.assertRaisesRegex(sierradb.Conflict, "^[^@]*already exists$", users.transact, decide)
+
     def test_tags_must_be_strings(self) -> None:
         self.assertRaises(Invalid, self.store.append, "a", NewEvent(Paid(1), tags=b"ab"))
 

@@ -14,12 +14,12 @@ const account: Model<number, BankEvent> = {
 };
 const store = await connect<BankEvent>(process.argv.slice(2));
 
-const transfer = (id: string, source: string, target: string, amount: number) =>
+const transfer = (request: string, source: string, target: string, amount: number) =>
   store.transact(async (tx) => {
     if ((await tx.load(account, source)) < amount) throw new Error("insufficient funds");
     tx.append(source, { type: "Withdrawn", data: { amount } });
     tx.append(target, { type: "Deposited", data: { amount } });
-  }, { id });
+  }, { id: `transfer/${request}` });
 
 await store.append("account-ada", { type: "Deposited", data: { amount: 100 } }, { id: "open" });
 const statements = await store.group("statements", { prefix: "account-" });

@@ -12,8 +12,8 @@ const addresses = [server.address];
     | { type: "OrderShipped"; data: { carrier: string } };
 
   await using store = await connect<Order>(addresses);
-  await store.append("order-7", { type: "OrderPlaced", data: { total: 99 } }, { expect: "empty", id: "request-1" });
-  await store.append("order-7", { type: "OrderShipped", data: { carrier: "post" } }, { expect: 0, id: "request-2" });
+  await store.append("order-7", { type: "OrderPlaced", data: { total: 99 } }, { expect: "empty", id: "place/7" });
+  await store.append("order-7", { type: "OrderShipped", data: { carrier: "post" } }, { expect: 0, id: "ship/7" });
   for await (const event of store.read("order-7")) console.log(event.version, event.type);
 
   const saved: { position?: string } = {};
@@ -30,6 +30,11 @@ const addresses = [server.address];
   const worker = mailer.start((event) => console.log("confirming", event.stream));
   await mailer.wait(receipt);
   await worker.stop();
+
+  await store.erase("order-8", { reason: "request-2291" });
+  for await (const notice of store.readAll({ prefix: "sierradb.erased." })) {
+    console.log(notice.erasedIds.length, "erased");
+  }
 }
 
 type School =
@@ -49,16 +54,16 @@ async function enrol(course: number, student: number) {
   });
 }
 
-async function register(id: string, user: number, name: string) {
+async function register(request: string, user: number, name: string) {
   const tags = `name:${name.toLowerCase()}`;
   try {
     await store.keyed("users").transact((tx) => {
       tx.requireNone({ tags });
       tx.append(`user-${user}`, { type: "Registered", data: { name }, tags });
-    }, { id });
+    }, { id: `register/${request}` });
     return true;
   } catch (error) {
-    if (error instanceof Conflict) return false;
+    if (error instanceof Conflict && error.alreadyExists) return false;
     throw error;
   }
 }

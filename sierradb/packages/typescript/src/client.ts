@@ -48,16 +48,16 @@ export class Client {
   readonly workers = new Set<{ stop(): Promise<void> }>();
   acceptsWorkers = true;
   position = "";
-  readonly #timeout: number;
+  readonly timeout: number;
   readonly #closing = new AbortController();
   #isSingle?: boolean;
 
   constructor(addresses: OneOrMany<string>, options: ConnectOptions) {
     const access = ["username", "password", "caFile", "certificateFile", "keyFile"] as const;
     checkOptions(options, ["events", "codec", ...access, "databaseId", "timeout", "logger"]);
-    this.#timeout = checkMilliseconds("timeout", options.timeout ?? limits.TIMEOUT_MS);
-    check(this.#timeout > 0, "timeout must be more than 0 milliseconds");
-    const attemptTimeout = Math.min(Math.ceil(this.#timeout / limits.ATTEMPTS_PER_TIMEOUT), limits.TIMER_MAX_MS);
+    this.timeout = checkMilliseconds("timeout", options.timeout ?? limits.TIMEOUT_MS);
+    check(this.timeout > 0, "timeout must be more than 0 milliseconds");
+    const attemptTimeout = Math.min(Math.ceil(this.timeout / limits.ATTEMPTS_PER_TIMEOUT), limits.TIMER_MAX_MS);
     this.pool = new Pool(parseAddresses(addresses, options), attemptTimeout, options.databaseId?.toLowerCase() ?? "");
     this.codec = completeCodec(options);
     this.logger = options.logger ?? CONSOLE;
@@ -83,7 +83,8 @@ export class Client {
       return (this.#isSingle ??= (await this.request<Text>(["INFO", "server"])).includes("\nkey_rule:single\r"));
     } catch (error) {
       if (!(error instanceof Denied)) throw error;
-      throw new Denied(`failed to read the key rule (${error.message}): use store.keyed(name)`, { code: error.code });
+      const remedy = "grant the user +info. A keyed store does not need it, but existing streams keep their key";
+      throw new Denied(`failed to read the key rule (${error.message}): ${remedy}`, { code: error.code });
     }
   }
 
@@ -103,7 +104,7 @@ export class Client {
 
   /** Sends a request until it gets a final reply. */
   async request<T>(given: readonly Word[], options: RequestOptions = {}): Promise<T> {
-    const { writeId, once, block = 0, timeout = this.#timeout, signal, isWorker, isAlone } = options;
+    const { writeId, once, block = 0, timeout = this.timeout, signal, isWorker, isAlone } = options;
     const words = given.map(toText);
     const deadline = performance.now() + timeout;
     let unsupported: Set<Address | undefined> | undefined;

@@ -22,6 +22,8 @@ export class Conflict extends SierraError<{ stream?: string; expected?: Expect; 
   declare readonly expected?: Expect;
   declare readonly actual?: Version;
   declare readonly sequence?: number;
+  /** Whether `requireNone` found an event, so that a retry would fail too. */
+  readonly alreadyExists: boolean = false;
 }
 
 /** The write id belongs to a write with other events. */

@@ -9,6 +9,7 @@ import type { Event, NewEvent, OneOrMany } from "./types.js";
 
 export const SNAPSHOT_PREFIX = "snapshot-";
 export const SNAPSHOT_TYPE = "Snapshot";
+const NOTICE_TYPE = "sierradb.erased";
 
 const NAMES = [
   "stream_id", "event_name", "stream_version", "partition_sequence", "partition_id",
@@ -78,6 +79,8 @@ export function decodeRow(codec: FullCodec, row: Row): Event {
   const [streamId, name, version, sequence, partition, id, time, metadata, payload, tags] = row;
   const stream = streamId.toString();
   const type = name.toString();
+  // Permissions protect only the streams of notices. Any writer can use their type.
+  const ids = type === NOTICE_TYPE && stream.startsWith(`${NOTICE_TYPE}.`) && decodeMetadata(payload).event_ids;
   return {
     type,
     data: payload ? decodeData(codec, stream, version, type, payload) : undefined,
@@ -90,6 +93,7 @@ export function decodeRow(codec: FullCodec, row: Row): Event {
     sequence,
     time: new Date(time),
     isErased: !payload,
+    erasedIds: Array.isArray(ids) ? ids.map(String) : [],
   } as Event;
 }
 

@@ -2,7 +2,7 @@
 
 import { check, checkMilliseconds, checkName, checkOptions, isCount, isPlain } from "./checks.js";
 import type { Client } from "./client.js";
-import { Denied, NotFound, Parked, WaitTimeout } from "./errors.js";
+import { Denied, Invalid, NotFound, Parked, WaitTimeout } from "./errors.js";
 import { FILTER, filterWords } from "./filter.js";
 import * as limits from "./limits.js";
 import type { Text } from "./link.js";
@@ -48,6 +48,10 @@ export class Group<E extends AnyEvent = AnyEvent> {
       await group.#send("CREATE", ...words);
       return group;
     } catch (error) {
+      if (error instanceof Invalid && error.message.includes("exists with other arguments")) {
+        const hint = "In this package, call group.update for settings, or group.seek for the filter, start or lanes";
+        throw new Invalid(`${error.message}. ${hint}`, { code: error.code });
+      }
       if (!(error instanceof Denied)) throw error;
       const hint = "To open a group that another user has created, pass only its name";
       throw new Denied(`${error.message}. ${hint}`, { code: error.code });

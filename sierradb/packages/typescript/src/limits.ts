@@ -25,6 +25,8 @@ export const WORKER_BLOCK_MS = 250;
 export const TICK_MS = 50;
 // The interval for reads that the server cannot block on.
 export const POLL_MS = 200;
+// The reply to an erasure may take this much longer, because it can cover millions of events.
+export const ERASE_MS = 600_000;
 
 export const PAGE_EVENTS = 500;
 export const SNAPSHOT_INTERVAL = 100;

@@ -16,6 +16,7 @@ import { write, writeId } from "./write.js";
 const FIELDS = ["FIELDS", "2", "event_name", "payload"];
 const FIELDS_WITH_ID = ["FIELDS", "3", "event_name", "payload", "event_id"];
 const SNAPSHOT_FIELDS = ["FIELDS", "4", "stream_version", "event_name", "metadata", "payload"];
+const IF_REMOVED = "catch Removed and treat the entity as deleted, or use read to get the remaining events";
 
 interface Snapshot<S> {
   state: S;
@@ -55,7 +56,7 @@ async function replay<S, E extends AnyEvent>(
     const words = ["ESCAN", stream, first, "+", ...keyWords(key), "COUNT", limits.PAGE_EVENTS, ...fields];
     const { events, trimmed = 0, has_more } = await client.request<Page<[Text, Buffer | null, Text?]>>(words);
     if (trimmed > (start ? 1 : 0)) {
-      throw new Removed(`stream '${stream}' has trimmed events that no usable snapshot covers`, { stream });
+      throw new Removed(`stream '${stream}' has trimmed events that no usable snapshot covers: ${IF_REMOVED}`, { stream });
     }
     if (start && !trimmed) {
       const [, payload, id] = events.shift() ?? [];
@@ -63,7 +64,7 @@ async function replay<S, E extends AnyEvent>(
     }
     for (const [name, payload, id] of events) {
       version++;
-      if (!payload) throw new Removed(`version ${version} of stream '${stream}' is erased`, { stream });
+      if (!payload) throw new Removed(`version ${version} of stream '${stream}' is erased: ${IF_REMOVED}`, { stream });
       const type = name.toString();
       const data = decodeData(client.codec, stream, version, type, payload);
       if (data === undefined) {

@@ -5,6 +5,7 @@
 
 import { check, checkName, checkOptions, isCount } from "./checks.js";
 import { keyWords, type Client, type Scope } from "./client.js";
+import { Unavailable } from "./errors.js";
 import { decodeMaps, decodeRow, FIELDS, type EventMap, type Page, type Row } from "./events.js";
 import { FILTER, filterWords } from "./filter.js";
 import { BLOCK_MS, PAGE_EVENTS, POLL_MS } from "./limits.js";
@@ -19,15 +20,17 @@ type Fetch<T> = (place: { isAtEnd: boolean }) => Promise<Page<T>>;
 
 /** An iterator of events. After an error or a `break`, it continues at the same place. */
 export class Reader<T> implements AsyncIterableIterator<T> {
+  readonly #client: Client;
   readonly #fetch: Fetch<T>;
   readonly #options: ReadOptions;
   #page: Page<T> = { events: [], has_more: true };
   #fetching?: Promise<unknown>;
 
   /** @internal */
-  constructor(options: ReadOptions, fetch: Fetch<T>) {
+  constructor(client: Client, options: ReadOptions, fetch: Fetch<T>) {
     check(!(options.backward && options.follow), "a read cannot follow new events backward: choose one of the two");
     this.#options = { ...options };
+    this.#client = client;
     this.#fetch = fetch;
   }
 
@@ -66,8 +69,15 @@ export class Reader<T> implements AsyncIterableIterator<T> {
       // Concurrent calls share the request, or they would get the same events.
       await (this.#fetching ??= this.#fetch({ isAtEnd: !has_more })
         .then((page) => (this.#page = page))
+        .catch((error) => this.#pauseOrThrow(error))
         .finally(() => (this.#fetching = undefined)));
     }
+  }
+
+  async #pauseOrThrow(error: unknown): Promise<void> {
+    if (!this.#options.follow || !(error instanceof Unavailable) || error.code === "READERR") throw error;
+    this.#client.logger.warn("failed to follow events, retrying", error);
+    await this.#client.pause(POLL_MS, this.#options.signal);
   }
 }
 
@@ -91,7 +101,7 @@ export function read({ client, key }: Scope, stream: string, options: ReadOption
     return client.request(words, { block: BLOCK_MS, signal });
   }
 
-  return new Reader(options, async ({ isAtEnd }) => {
+  return new Reader(client, options, async ({ isAtEnd }) => {
     if (isAtEnd) await waitForEvent();
     const span = backward ? ["-", next, "REV"] : [next, "+"];
     const words = ["ESCAN", stream, ...span, ...keyWords(key), "COUNT", PAGE_EVENTS, ...FIELDS];
@@ -116,7 +126,7 @@ export function readAll(client: Client, options: Filter & ReadOptions & { after?
   const rest = ["ORDERED", "WITHPOSITION", backward ? "REV" : "WHOLE", ...filterWords(options), "COUNT", PAGE_EVENTS];
   let cursor: Word = after ?? (backward ? "LATEST" : 0);
 
-  return new Reader(options, async ({ isAtEnd }) => {
+  return new Reader(client, options, async ({ isAtEnd }) => {
     // The first request never blocks, because its retry would give LATEST another meaning.
     const block = isAtEnd ? BLOCK_MS : 0;
     const words = ["EALL", cursor, ...rest, ...(block ? ["BLOCK", block] : [])];

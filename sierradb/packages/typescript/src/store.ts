@@ -3,6 +3,7 @@
 import { call } from "./call.js";
 import { checkName, checkOptions } from "./checks.js";
 import { Client, type Scope } from "./client.js";
+import { erase } from "./erase.js";
 import { Group } from "./group.js";
 import { load } from "./load.js";
 import { read, readAll, type Reader } from "./read.js";
@@ -89,6 +90,11 @@ export class Store<E extends AnyEvent = AnyEvent> implements AsyncDisposable {
     name: string, options: Filter<E, T> & GroupOptions = {},
   ): Promise<Group<OfType<E, T>>> {
     return Group.open(this.#scope.client, name, options);
+  }
+
+  /** Permanently erases the content of a stream and of its snapshots on all nodes. */
+  erase(stream: string, options: { reason?: string } = {}): Promise<void> {
+    return erase(this.#scope, stream, options);
   }
 
   /** Sends any other command once. In the reply, maps are objects, and strings that are not UTF-8 are buffers. */

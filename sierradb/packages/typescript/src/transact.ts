@@ -35,7 +35,11 @@ export async function transact<E extends AnyEvent>(
         if (receipt) return receipt;
         if (!(error instanceof Conflict)) throw error;
         // With unchanged reads, another run would break requireNone again.
-        if (decision.forbidden.size && error.sequence !== undefined && !(await decision.findChange())) throw error;
+        if (decision.forbidden.size && error.sequence !== undefined && !(await decision.findChange())) {
+          // The server's message quotes the filter, whose tags can be personal data.
+          const found = new Conflict("an event that requireNone forbids already exists", { sequence: error.sequence });
+          throw Object.assign(found, { alreadyExists: true });
+        }
         conflict = error;
       }
     } else {
@@ -184,7 +188,8 @@ class Decision {
   async #searchKey(): Promise<string> {
     check(
       this.scope.key ?? (await this.scope.client.isSingle()),
-      "query and requireNone search one key: use store.keyed(name), or a database created with --key-rule single",
+      "query and requireNone search one key: use a database created with --key-rule single, " +
+        "or store.keyed(name) for new streams. Existing streams keep their key, and load as empty under another one",
     );
     return this.scope.key ?? "single"; // Under that rule, every name gives the same key.
   }

@@ -35,6 +35,8 @@ export interface EventFields {
   partition: number;
   sequence: number;
   time: Date;
+  /** The ids of the erased events if this is an erasure notice, and otherwise empty. */
+  erasedIds: string[];
 }
 
 /** An event of `readAll`, with its place in the order of all events. */

@@ -28,6 +28,7 @@ const calls = {
     return (receipt = await store.transact((tx) => act(tx, decide), options));
   },
   written: ({ id, ...options }, store) => store.written(id, options),
+  erase: ({ stream, ...options }, store) => store.erase(stream, options),
   load: ({ stream, snapshot }, store) => store.load(account(snapshot), stream),
   read: ({ stream, count, pages, ...options }, store) => open(store.read(stream, options), pages, count),
   read_all: ({ count, pages, ...options }, store) => open(store.readAll(options), pages, count),
@@ -59,7 +60,7 @@ for await (const line of createInterface({ input: stdin })) {
     reply = { returns: await calls[call](toOptions(given), key === undefined ? store : store.keyed(key)) };
   } catch (error) {
     if (!(error instanceof SierraError || error instanceof Rejected)) throw error;
-    reply = { error: { ...error, kind: error.name, message: error.message } };
+    reply = { error: { ...error, kind: error.name, text: error.message } };
   }
   stdout.write(`${JSON.stringify({ ...toReply(reply), runs })}\n`);
 }

@@ -274,7 +274,7 @@ fn erasures_and_trims_use_the_key_under_the_rule_of_the_server() {
     admin.erase_events(&[found.events[0].event_id], Some("request-1")).unwrap();
     assert_eq!(erased(), [false, true, false]);
     assert_eq!(admin.erasures(ErasureCursor::default()).unwrap().erasures[0].reason, "request-1");
-    assert_eq!(admin.erase_stream("a", None).unwrap().erased, 3);
+    store.erase("a", None).unwrap();
     assert_eq!(erased(), [true; 3]);
 }
 

@@ -3,7 +3,7 @@
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Self, Unpack
 
-from . import _load, _transact, _worker, _write
+from . import _erase, _load, _transact, _worker, _write
 from ._client import Client
 from ._errors import Invalid
 from ._filter import Filter, Match
@@ -94,8 +94,12 @@ class Store:
         run(commands.open(filters, options))
         return Group(commands, self._workers)
 
+    def erase(self, stream: str, *, reason: str | None = None) -> None:
+        """Permanently erases the content of a stream and of its snapshots on all nodes."""
+        run(_erase.erase(self._client, self._key, stream, reason))
+
     def call(self, *words: Word) -> Any:
-        """Sends any other command once, and returns its reply with strings as bytes."""
+        """Sends any other command once, and returns its reply. Strings and dict keys are bytes."""
         return run(self._client.call(words))
 
     def close(self) -> None:

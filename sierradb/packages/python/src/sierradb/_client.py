@@ -62,8 +62,8 @@ class Client:
         self.codec = options.get("codec") or Codec(options.get("events", ()))
         self.database_id = str(options.get("database_id") or "").lower()
         self.position = ""
-        self._timeout = check_seconds("timeout", options.get("timeout", limits.TIMEOUT_SECONDS))
-        if not self._timeout:
+        self.timeout = check_seconds("timeout", options.get("timeout", limits.TIMEOUT_SECONDS))
+        if not self.timeout:
             raise Invalid("timeout must be more than 0 seconds")
         self._addresses = parse_addresses(addresses, options)
         self._address = self._addresses[0]
@@ -107,7 +107,11 @@ class Client:
             try:
                 self._is_single = b"\nkey_rule:single\r" in await self.request(("INFO", "server"))
             except Denied as error:
-                message = f"failed to read the key rule ({error}): use store.keyed(name)"
+                message = (
+                    f"failed to read the key rule ({error}): "
+                    "grant the user +info. A keyed store does not need it, "
+                    "but existing streams keep their key"
+                )
                 raise Denied(message, code=error.code) from None
         return self._is_single
 
@@ -144,7 +148,7 @@ class Client:
         """
         if self._pid != os.getpid():
             self._reset_pool()
-        timeout = self._timeout if timeout is None else timeout
+        timeout = self.timeout if timeout is None else timeout
         deadline = time.monotonic() + timeout
         slots = None if worker else self._blocking_slots if block else self._slots
         unsupported: set[Address] = set()
@@ -214,7 +218,7 @@ class Client:
                 if link.address is address and not await link.has_input():
                     return link
             await link.close()
-        link = self.runtime.link(address, self._timeout / limits.ATTEMPTS_PER_TIMEOUT)
+        link = self.runtime.link(address, self.timeout / limits.ATTEMPTS_PER_TIMEOUT)
         try:
             await link.open()
             hello = await link.send(link.connection.pack_command("HELLO", 3), 0, self.check_open)

@@ -34,6 +34,8 @@ class Codec:
         """Returns the event type of a class."""
         names = self._types.get(cls)
         if names is None:
+            if cls is dict:
+                raise Invalid("a dict has no event type: use a dataclass from `events` of connect")
             raise Invalid(f"{cls.__name__} is not registered: add it to `events` of connect")
         if len(names) > 1:
             raise Invalid(f"{cls.__name__} has several event types: name one with `type`")

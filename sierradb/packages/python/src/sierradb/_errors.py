@@ -18,7 +18,10 @@ class Error(Exception):
 
 
 class Conflict(Error):
-    """A stream has another version than expected, or the event at `sequence` broke a condition."""
+    """A stream has another version than expected, or the event at `sequence` broke a condition.
+
+    `already_exists` means that `require_none` found an event, so that a retry would fail too.
+    """
 
     def __init__(
         self,
@@ -28,12 +31,14 @@ class Conflict(Error):
         expected: int | Literal["empty", "exists"] | None = None,
         actual: int | Literal["empty"] | None = None,
         sequence: int | None = None,
+        already_exists: bool = False,
     ) -> None:
         super().__init__(message, code="WRONGVER")
         self.stream = stream
         self.expected = expected
         self.actual = actual
         self.sequence = sequence
+        self.already_exists = already_exists
 
 
 class DuplicateId(Error):

@@ -12,6 +12,7 @@ from ._values import Event, NewEvent, Word
 
 SNAPSHOT_PREFIX = "snapshot-"
 SNAPSHOT_TYPE = "Snapshot"
+_NOTICE_TYPE = "sierradb.erased"
 _EPOCH = datetime.fromtimestamp(0, UTC)
 
 
@@ -111,7 +112,14 @@ def decode_row(codec: Codec, row: Row, delivery: int | None = None) -> Event:
         time=_EPOCH + timedelta(milliseconds=row.timestamp),
         is_erased=row.payload is None,
         delivery=delivery,
+        erased_ids=_erased_ids(stream, row.payload) if name == _NOTICE_TYPE else (),
     )
+
+
+def _erased_ids(stream: str, payload: bytes | None) -> tuple[str, ...]:
+    # Permissions protect only the streams of notices. Any writer can use their type.
+    ids = stream.startswith(f"{_NOTICE_TYPE}.") and decode_metadata(payload or b"").get("event_ids")
+    return tuple(map(str, ids)) if isinstance(ids, list) else ()
 
 
 def decode_maps(codec: Codec, maps: Sequence[dict[bytes, Any]]) -> list[Event]:

@@ -61,6 +61,14 @@ class GroupCommands:
         except Denied as error:
             error.add_note("To open a group that another user has created, pass only its name.")
             raise
+        except Invalid as error:
+            if "exists with other arguments" not in str(error):
+                raise
+            raise Invalid(
+                f"{error}. In this package, call group.update for settings, "
+                "or group.seek for the filter, start or lanes",
+                code=error.code,
+            ) from None
 
     async def update(self, options: UpdateOptions) -> None:
         check_names(options, UpdateOptions)

@@ -22,6 +22,8 @@ WORKER_BLOCK_SECONDS = 0.25
 TICK_SECONDS = 0.05
 # The interval for reads that the server cannot block on.
 POLL_SECONDS = 0.2
+# The reply to an erasure may take this much longer, because it can cover millions of events.
+ERASE_SECONDS = 600.0
 
 PAGE_EVENTS = 500
 SNAPSHOT_INTERVAL = 100

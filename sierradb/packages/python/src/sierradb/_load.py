@@ -17,6 +17,9 @@ from ._write import write, write_id
 _FIELDS = (b"FIELDS", b"2", b"event_name", b"payload")
 _FIELDS_WITH_ID = (b"FIELDS", b"3", b"event_name", b"payload", b"event_id")
 _SNAPSHOT_FIELDS = (b"FIELDS", b"4", b"stream_version", b"event_name", b"metadata", b"payload")
+_IF_REMOVED = (
+    "catch Removed and treat the entity as deleted, or use read to get the remaining events"
+)
 
 
 class _Snapshot(NamedTuple):
@@ -60,11 +63,12 @@ async def _replay(
             start = None
         if trimmed:
             message = f"stream {stream!r} has trimmed events that no usable snapshot covers"
-            raise Removed(message, stream=stream)
+            raise Removed(f"{message}: {_IF_REMOVED}", stream=stream)
         for row in rows:
             version += 1
             if row[1] is None:
-                raise Removed(f"version {version} of stream {stream!r} is erased", stream=stream)
+                message = f"version {version} of stream {stream!r} is erased"
+                raise Removed(f"{message}: {_IF_REMOVED}", stream=stream)
             try:
                 data = decode(row[0].decode(), row[1])
             except Exception as error:

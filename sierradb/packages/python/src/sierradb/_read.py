@@ -10,8 +10,8 @@ from collections import deque
 from collections.abc import Sequence
 
 from . import _limits as limits
-from ._client import Client
-from ._errors import Invalid
+from ._client import Client, log
+from ._errors import Invalid, Unavailable
 from ._events import FIELDS, Row, check_stream, decode_maps, decode_row, key_words
 from ._filter import Filter, Match, alternatives, joined
 from ._values import Event, Word, check_names
@@ -41,7 +41,13 @@ class Pager(ABC):
         page = list(self._events)
         self._events.clear()
         while not page and (self._has_more or self._follow):
-            page = await self._fetch()
+            try:
+                page = await self._fetch()
+            except Unavailable as error:
+                if not self._follow or error.code == "READERR":
+                    raise
+                log.warning("failed to follow events, retrying: %s", error)
+                await self._client.pause(limits.POLL_SECONDS)
         return page
 
     @abstractmethod

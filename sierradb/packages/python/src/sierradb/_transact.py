@@ -119,8 +119,10 @@ class Decision:
     async def _search_key(self) -> str:
         if self._key is None and not await self._client.is_single():
             raise Invalid(
-                "query and require_none search one key: use store.keyed(name), "
-                "or a database created with --key-rule single"
+                "query and require_none search one key: "
+                "use a database created with --key-rule single, "
+                "or store.keyed(name) for new streams. Existing streams keep their key, "
+                "and load as empty under another one"
             )
         return self._key or "single"  # under that rule, every name gives the same key
 
@@ -173,7 +175,9 @@ async def transact(
                 # With unchanged reads, another run would break require_none again.
                 may_be_final = decision.forbidden and error.sequence is not None
                 if may_be_final and not await decision.find_change():
-                    raise
+                    # The server's message quotes the filter, whose tags can be personal data.
+                    message = "an event that require_none forbids already exists"
+                    raise Conflict(message, sequence=error.sequence, already_exists=True) from None
                 conflict = error
         else:
             if given_id is not None and (receipt := await _earlier_write(client, key, stream, id)):

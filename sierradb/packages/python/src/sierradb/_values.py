@@ -44,6 +44,8 @@ class Event:
     """The place in the order of all events. Only `read_all` sets it."""
     delivery: int | None = None
     """The fencing token of a consumer group. Only workers set it."""
+    erased_ids: tuple[str, ...] = ()
+    """The ids of the erased events, if this is an erasure notice."""
 
 
 @dataclass(slots=True)

@@ -3,7 +3,7 @@
 from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
 from typing import Any, Self, Unpack
 
-from . import _load, _transact, _worker, _write
+from . import _erase, _load, _transact, _worker, _write
 from ._client import Client
 from ._errors import Invalid
 from ._filter import Filter, Match
@@ -96,8 +96,12 @@ class Store:
         await commands.open(filters, options)
         return Group(commands, self._workers)
 
+    async def erase(self, stream: str, *, reason: str | None = None) -> None:
+        """Permanently erases the content of a stream and of its snapshots on all nodes."""
+        await _erase.erase(self._client, self._key, stream, reason)
+
     async def call(self, *words: Word) -> Any:
-        """Sends any other command once, and returns its reply with strings as bytes."""
+        """Sends any other command once, and returns its reply. Strings and dict keys are bytes."""
         return await self._client.call(words)
 
     async def close(self) -> None:

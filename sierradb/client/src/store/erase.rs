@@ -1,0 +1,75 @@
+//! Erases a stream and its snapshots, and waits until no node has their content.
+
+use redis::Cmd;
+use sierradb_protocol::ErrorCode;
+use sierradb_protocol::limits::STREAM_ID_MAX_BYTES;
+use sierradb_protocol::reply::Erased;
+
+use super::error::Error;
+use super::limits::POLL;
+use super::session::{Route, Scope, Sending, words};
+use crate::ambient::{self, Attempts};
+use crate::limits::REMOVAL_TIMEOUT;
+use crate::snapshot::snapshot_stream;
+
+pub(super) async fn stream(scope: &Scope, stream: &str, reason: Option<&str>) -> Result<(), Error> {
+    let mut attempts = Attempts::new(scope.session.timeout);
+    loop {
+        // The events go first, so that later loads cannot save another snapshot of them.
+        let events = send(scope, words!["EERASE", "STREAM", stream], reason).await?;
+        let replies = [events, snapshots(scope, stream, reason).await?];
+        if replies.iter().any(|it| it.unreadable > 0) {
+            let message = format!(
+                "failed to erase corrupt events of stream {stream:?}: repair the data, and repeat the call"
+            );
+            return Err(Error::Unavailable { message, code: Some(ErrorCode::ReadErr) });
+        }
+        if replies.iter().all(|it| it.pending == 0) {
+            for reply in replies {
+                // Repeating the command would not erase what these entries count.
+                if reply.skipped > 0 || reply.other_streams > 0 || reply.unchecked_partitions > 0 {
+                    tracing::warn!(
+                        stream,
+                        ?reply,
+                        "data of a stream may remain; see the reply of EERASE"
+                    );
+                }
+            }
+            return Ok(());
+        }
+        if attempts.left().is_zero() {
+            return Err(Error::unavailable(format!(
+                "stream {stream:?} reads as erased, but the files of a node may still hold its content: check that all nodes are up, and repeat the call"
+            )));
+        }
+        ambient::sleep(POLL).await;
+    }
+}
+
+async fn snapshots(scope: &Scope, stream: &str, reason: Option<&str>) -> Result<Erased, Error> {
+    let snapshots = snapshot_stream(stream);
+    if snapshots.len() > STREAM_ID_MAX_BYTES {
+        return Ok(Erased::default());
+    }
+    match send(scope, words!["EERASE", "STREAM", &snapshots], reason).await {
+        Err(Error::NotFound { .. }) => Ok(Erased::default()),
+        Err(Error::Denied { message, code }) => {
+            let message = format!(
+                "failed to erase the snapshots ({message}): let the user append to {snapshots:?}, and repeat the call"
+            );
+            Err(Error::Denied { message, code })
+        }
+        reply => reply,
+    }
+}
+
+/// Adds the key and the reason to an `EERASE`, and sends it.
+pub(super) async fn send(
+    scope: &Scope,
+    mut words: Cmd,
+    reason: Option<&str>,
+) -> Result<Erased, Error> {
+    words.arg(scope.key_words()).arg(reason.map(|it| ("REASON", it)));
+    let how = Sending { route: Route::Dedicated, block: REMOVAL_TIMEOUT, ..Sending::default() };
+    Ok(Erased::read(&scope.session.send(words, how).await?)?)
+}

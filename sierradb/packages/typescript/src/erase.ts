@@ -1,0 +1,45 @@
+// Erases a stream and its snapshots, and waits until no node has their content.
+
+import { checkName, checkOptions } from "./checks.js";
+import { keyWords, type Scope } from "./client.js";
+import { Denied, NotFound, Unavailable } from "./errors.js";
+import { SNAPSHOT_PREFIX } from "./events.js";
+import { ERASE_MS, POLL_MS, STREAM_BYTES_MAX } from "./limits.js";
+
+type Reply = Partial<Record<"pending" | "skipped" | "unreadable" | "other_streams" | "unchecked_partitions", number>>;
+
+export async function erase({ client, key }: Scope, stream: string, options: { reason?: string }): Promise<void> {
+  checkOptions(options, ["reason"]);
+  const snapshots = SNAPSHOT_PREFIX + checkName("a stream's name", stream);
+  const rest = [...keyWords(key), ...(options.reason === undefined ? [] : ["REASON", options.reason])];
+  const send = (name: string): Promise<Reply> => client.request(["EERASE", "STREAM", name, ...rest], { block: ERASE_MS });
+  for (let deadline; ; await client.pause(POLL_MS)) {
+    // The events go first, so that later loads cannot save another snapshot of them.
+    const replies = [await send(stream)];
+    try {
+      if (Buffer.byteLength(snapshots) <= STREAM_BYTES_MAX) replies.push(await send(snapshots));
+    } catch (error) {
+      if (error instanceof Denied) {
+        const remedy = `let the user append to '${snapshots}', and repeat the call`;
+        throw new Denied(`failed to erase the snapshots (${error.message}): ${remedy}`, { code: error.code });
+      }
+      if (!(error instanceof NotFound)) throw error;
+    }
+    if (replies.some((reply) => reply.unreadable)) {
+      const problem = `failed to erase corrupt events of stream '${stream}'`;
+      throw new Unavailable(`${problem}: repair the data, and repeat the call`, { code: "READERR" });
+    }
+    if (!replies.some((reply) => reply.pending)) {
+      // Repeating the command would not erase what these entries count.
+      for (const reply of replies.filter((it) => it.skipped || it.other_streams || it.unchecked_partitions)) {
+        client.logger.warn(`data of stream '${stream}' may remain; see the reply of EERASE`, reply);
+      }
+      return;
+    }
+    deadline ??= performance.now() + client.timeout;
+    if (performance.now() >= deadline) {
+      const problem = `stream '${stream}' reads as erased, but the files of a node may still hold its content`;
+      throw new Unavailable(`${problem}: check that all nodes are up, and repeat the call`);
+    }
+  }
+}
