@@ -80,6 +80,44 @@ const EDITS: &[Edit] = &[
         old: "this.databaseId !== `${database_id}`",
         new: "false",
     },
+    Edit {
+        bug: NEW_ID,
+        package: Package::Rust,
+        file: "sierradb/client/src/store/session.rs",
+        old: "self.attempt(words, how, attempts.left())",
+        new: "self.attempt(&{
+            let mut new = Cmd::new();
+            for word in words.args_iter() {
+                let redis::Arg::Simple(word) = word else { continue };
+                match *may_be_stored && how.write_id.map(str::as_bytes) == Some(word) {
+                    true => new.arg(crate::ambient::random_name()),
+                    false => new.arg(word),
+                };
+            }
+            new
+        }, how, attempts.left())",
+    },
+    Edit {
+        bug: NO_CHECK,
+        package: Package::Rust,
+        file: "sierradb/client/src/store/transact.rs",
+        old: "checks.extend(stream_check(",
+        new: "drop(stream_check(",
+    },
+    Edit {
+        bug: EARLY_ACK,
+        package: Package::Rust,
+        file: "sierradb/client/src/store/consumer.rs",
+        old: "{ event.sequence }",
+        new: "{ event.sequence + 1 }",
+    },
+    Edit {
+        bug: NO_DATABASE_ID,
+        package: Package::Rust,
+        file: "sierradb/client/src/identity.rs",
+        old: "if expected == found",
+        new: "if !expected.is_nil()",
+    },
 ];
 
 /// A mistake that any package could make, and the scenario that must catch it.
