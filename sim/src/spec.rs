@@ -353,6 +353,17 @@ impl RunSpec {
         self.settings.extra.get(KEY_RULE).is_some_and(|rule| rule == "'single'")
     }
 
+    /// Returns the name of the database's key rule.
+    pub fn key_rule_name(&self) -> &'static str {
+        if self.has_single_key() {
+            "single"
+        } else if self.has_brace_keys() {
+            "braces"
+        } else {
+            "whole-name"
+        }
+    }
+
     /// Returns the parameters for generating the run's keys and streams.
     pub fn places(&self) -> PlacesSize {
         PlacesSize {

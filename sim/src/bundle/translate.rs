@@ -34,6 +34,7 @@ impl Translation {
             AnyCommand::CheckedHello(it) if has_succeeded => {
                 return Ok(Command::Hello(it.hello.clone()).into());
             }
+            AnyCommand::LayoutHello(it) if has_succeeded => it.database_id = None,
             // The restored events have ids that were derived from the real write id, so this would not be a retry.
             AnyCommand::EWrite(it)
                 if op.repeated

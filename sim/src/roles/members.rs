@@ -30,6 +30,7 @@ pub(super) const BUGS: &[Mutant] = &[
     server("keep_ignored", "ECLUSTER KEEP is acknowledged but has no effect", 200),
     server("pause_ignored", "replicas move although moves are paused", 200),
     server("transfer_not_awaited", "ECLUSTER TRANSFER is acknowledged before the leader has changed", 200),
+    server("all_buckets_claimed", "HELLO LAYOUT lists buckets that another node leads", 200),
     server("other_name_joins", "a node joins a cluster that has another name", 200),
     server("empty_disk_joins_anew", "a member that lost its disk joins as a new node", 300),
     server("empty_first_node_serves", "a first node that lost its disk serves an empty database", 400),

@@ -37,6 +37,7 @@ pub(super) const SPEC: Spec = Spec {
             .optional(),
             Argument::option("SETNAME", "clientname", Kind::String),
             Argument::option("DATABASE_ID", "database_id", Kind::String),
+            Argument::token("LAYOUT", "layout").optional(),
         ]),
     )
     .optional()],
@@ -91,6 +92,25 @@ impl CheckedHello {
     }
 }
 
+/// `HELLO <protover> … LAYOUT`, whose reply also has the key rule, the number of buckets, and the buckets that the node
+/// leads.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct LayoutHello {
+    /// The other arguments, which include a protocol version.
+    pub hello: Hello,
+    /// The database that the client expects, as in [`CheckedHello`].
+    pub database_id: Option<Uuid>,
+}
+
+impl LayoutHello {
+    pub(crate) fn encode(&self, words: &mut Words) {
+        self.hello.encode(words);
+        words.option("DATABASE_ID", self.database_id);
+        words.keyword("LAYOUT");
+    }
+}
+
 impl RespVersion {
     /// Returns the version number, 2 or 3.
     pub const fn number(self) -> u8 {
@@ -113,7 +133,7 @@ impl Hello {
             _ => return Err(ParseError::HelloVersion),
         };
         let mut hello = Self { version: Some(version), auth: None, name: None };
-        let mut database_id = None;
+        let (mut database_id, mut layout) = (None, None);
         while let Some(word) = args.next_word() {
             let fault = || ParseError::HelloOption { word: Quoted::new(&word) };
             match Upper::of(&word).as_bytes() {
@@ -131,10 +151,12 @@ impl Hello {
                     let id = args.uuid("DATABASE_ID", "database id")?;
                     set_once(&mut database_id, "DATABASE_ID", id)?;
                 }
+                b"LAYOUT" => set_once(&mut layout, "LAYOUT", ())?,
                 _ => return Err(fault()),
             }
         }
         Ok(match database_id {
+            _ if layout.is_some() => AnyCommand::LayoutHello(LayoutHello { hello, database_id }),
             Some(database_id) => AnyCommand::CheckedHello(CheckedHello { hello, database_id }),
             None => Command::Hello(hello).into(),
         })

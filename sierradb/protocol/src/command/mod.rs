@@ -113,7 +113,7 @@ pub use ewrite::{EWrite, WriteEvent};
 pub use ewritten::EWritten;
 pub use follow_from::FollowFrom;
 pub use follow_options::PushKind;
-pub use hello::{CheckedHello, Hello, RespVersion};
+pub use hello::{CheckedHello, Hello, LayoutHello, RespVersion};
 pub use instead::CommandNote;
 pub use latency::Latency;
 pub use memory::{MEMORY_SAMPLES, Memory};

@@ -143,6 +143,7 @@ impl<'a> Profile<'a> {
             AnyCommand::AclDryRun(_) => EXCLUSIVE,
             AnyCommand::AclShare(_) => Self { is_audited: true, ..EXCLUSIVE },
             AnyCommand::CheckedHello(it) => Self { login: it.hello.auth.as_ref(), ..EXCLUSIVE },
+            AnyCommand::LayoutHello(it) => Self { login: it.hello.auth.as_ref(), ..EXCLUSIVE },
         }
     }
 

@@ -46,7 +46,7 @@ use crate::command::etrim::{self, ETrim};
 use crate::command::eunsub::{self, EUnsub};
 use crate::command::ewrite::{self, EWrite};
 use crate::command::ewritten::{self, EWritten};
-use crate::command::hello::{self, CheckedHello, Hello};
+use crate::command::hello::{self, CheckedHello, Hello, LayoutHello};
 use crate::command::latency::{self, Latency};
 use crate::command::memory::{self, Memory};
 use crate::command::pubsub::{self, Channel, PubSub};
@@ -244,6 +244,8 @@ commands! {
     Hello(Hello) = hello::SPEC, added {
         /// `HELLO` with the database id that the client expects the server to have.
         CheckedHello(CheckedHello),
+        /// `HELLO` that also asks for the facts by which a client routes its requests.
+        LayoutHello(LayoutHello),
     };
     /// Return the named sections of the server's statistics, or the default sections if the list is empty.
     Info(Vec<Bytes>) = redis::INFO;

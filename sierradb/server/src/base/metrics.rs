@@ -16,6 +16,8 @@ pub(crate) struct Metrics {
     /// When the server started.
     pub(crate) started: Mono,
     pub(crate) commands: Counter,
+    /// Requests for one partition whose bucket this node did not lead.
+    pub(crate) forwarded: Counter,
     pub(crate) input_bytes: Counter,
     pub(crate) output_bytes: Counter,
     pub(crate) events_sent: Counter,
@@ -161,6 +163,7 @@ impl Metrics {
         Self {
             started,
             commands: Counter::default(),
+            forwarded: Counter::default(),
             input_bytes: Counter::default(),
             output_bytes: Counter::default(),
             events_sent: Counter::default(),
@@ -190,6 +193,7 @@ impl Metrics {
     pub(crate) fn reset(&self) {
         let totals = [
             &self.commands,
+            &self.forwarded,
             &self.input_bytes,
             &self.output_bytes,
             &self.events_sent,

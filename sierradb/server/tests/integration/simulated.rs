@@ -3,6 +3,7 @@
 mod cluster;
 mod groups;
 mod lagging;
+mod routing;
 
 use std::path::Path;
 use std::time::Duration;

@@ -28,7 +28,7 @@ impl Client<'_> {
             Command::Ping(message) => message.as_ref().map_or(simple("PONG"), bulk),
             Command::Echo(message) => bulk(message),
             Command::Time => return check_time(reply),
-            Command::Hello(hello) => return self.judge_hello(hello, None, reply),
+            Command::Hello(hello) => return self.judge_hello(hello, None, false, reply),
             Command::Client(command) => return self.judge_client(pending, command, reply),
             Command::Auth(auth) if auth.user.is_none() => {
                 return reply.is_refusal(&Refusal::NoPasswordConfigured);
@@ -67,6 +67,7 @@ impl Client<'_> {
         &mut self,
         hello: &Hello,
         expected: Option<Uuid>,
+        with_layout: bool,
         reply: Reply<'_>,
     ) -> Checked {
         if let (Some(expected), Some(found)) = (expected, self.samples.database_id)
@@ -99,8 +100,24 @@ impl Client<'_> {
             ("database_id", bulk(database_id.to_string())),
         ];
         let prefixes = self.judge_prefixes(reply)?.map(|it| ("read_prefixes", it.clone()));
-        let fields = fields.into_iter().chain(prefixes).map(|(key, it)| (bulk(key), it));
+        let layout = with_layout.then(|| self.expected_layout(reply)).into_iter().flatten();
+        let fields =
+            fields.into_iter().chain(layout).chain(prefixes).map(|(key, it)| (bulk(key), it));
         Reply { dialect, ..reply }.is("hello", Value::Map(fields.collect()))
+    }
+
+    /// Returns the fields of `LAYOUT`. A cluster's node may list any buckets in ascending order here, because the role
+    /// `members` checks which ones it leads.
+    fn expected_layout(&self, reply: Reply<'_>) -> [(&'static str, Value); 3] {
+        let listed = reply.field("leads").and_then(|it| it.items().ok()).unwrap_or_default();
+        let is_single = self.link.as_ref().is_some_and(|it| self.seat.is_single(it.machine));
+        let buckets = (0..self.world.buckets.into()).map(number);
+        let leads = buckets.filter(|it| is_single || listed.contains(it));
+        [
+            ("key_rule", bulk(self.seat.spec().key_rule_name())),
+            ("num_buckets", number(self.world.buckets.into())),
+            ("leads", Value::Array(leads.collect())),
+        ]
     }
 
     /// Checks and returns the `read_prefixes` field that `HELLO` reports to a user with restricted permissions. The

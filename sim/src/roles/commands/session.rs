@@ -149,7 +149,10 @@ impl Client<'_> {
             | AnyCommand::ERetain(_) => self.judge_removal(pending, &command, reply)?,
             AnyCommand::AclShare(_) => self.judge_share(pending, reply)?,
             AnyCommand::CheckedHello(it) => {
-                self.judge_hello(&it.hello, Some(it.database_id), reply)?
+                self.judge_hello(&it.hello, Some(it.database_id), false, reply)?
+            }
+            AnyCommand::LayoutHello(it) => {
+                self.judge_hello(&it.hello, it.database_id, true, reply)?
             }
             AnyCommand::AclDryRun(_)
             | AnyCommand::AclGenPass(_)

@@ -3,7 +3,8 @@
 use bytes::Bytes;
 use sierradb_io::Prng;
 use sierradb_protocol::command::{
-    AnyCommand, AppendEvent, Auth, Command, EAck, EGroup, ERetain, EWrite,
+    AnyCommand, AppendEvent, Auth, CheckedHello, Command, EAck, EGroup, ERetain, EWrite,
+    LayoutHello,
 };
 use sierradb_protocol::{Refusal, Value};
 use uuid::Uuid;
@@ -163,9 +164,10 @@ impl Client<'_> {
                 self.flush().await?;
             }
             Ok(AnyCommand::Base(Command::Quit)) => self.close_with(draw, request).await?,
-            Ok(AnyCommand::CheckedHello(it))
-                if Some(it.database_id) != self.samples.database_id =>
-            {
+            Ok(
+                AnyCommand::CheckedHello(CheckedHello { database_id: id, .. })
+                | AnyCommand::LayoutHello(LayoutHello { database_id: Some(id), .. }),
+            ) if Some(id) != self.samples.database_id => {
                 self.close_with(draw, request).await?;
             }
             Ok(AnyCommand::Base(command)) if events_of(&command).is_some() => {

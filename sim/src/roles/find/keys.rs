@@ -29,13 +29,7 @@ pub(super) async fn probe(words: &Vocabulary<'_>, machine: usize, draw: &mut Prn
     let (seat, world) = (words.seat, &words.seat.stage.world);
     let Some(mut link) = seat.connect(machine).await else { return Ok(()) };
     let Some(info @ Value::Bulk(_)) = link.ask_line("INFO server").await else { return Ok(()) };
-    let rule = if seat.spec().has_single_key() {
-        "single"
-    } else if seat.spec().has_brace_keys() {
-        "braces"
-    } else {
-        "whole-name"
-    };
+    let rule = seat.spec().key_rule_name();
     let found = info_value::<String>(&info, "key_rule:");
     require(found.as_deref() == Some(rule), "keys", "rule", || {
         format!("n{} has the key rule {found:?}, not {rule}", machine + 1)

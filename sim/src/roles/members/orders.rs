@@ -222,7 +222,8 @@ pub(super) async fn transfer(
     node: u8,
 ) -> Checked {
     let (seat, bucket) = (operator.seat, bucket % operator.seat.stage.world.buckets);
-    let node = operator.number_of(seat.fleet().member(node.into())).await?;
+    let target = seat.fleet().member(node.into());
+    let node = operator.number_of(target).await?;
     let (began_ms, was_settled) = (now_ms(), !seat.fleet().is_changing());
     if operator.is_cluster() && was_settled {
         operator.begin_changes().await?;
@@ -231,6 +232,7 @@ pub(super) async fn transfer(
     let Some(mut link) = seat.connect(seat.fleet().member(via.into())).await else { return Ok(()) };
     let line = format!("ECLUSTER TRANSFER {bucket} {node}");
     let reply = link.ask_line(&line).await;
+    let layout = link.ask_line("HELLO 3 LAYOUT").await.unwrap_or(Value::Null);
     let leaders = view::rows(&mut link, "LEADERS").await.unwrap_or_default();
     let is_ok = matches!(reply, Some(Value::Simple(_)));
     sleep_ms(RETRY_MS).await;
@@ -243,5 +245,10 @@ pub(super) async fn transfer(
     let is_right = if is_ok { leader == Some(node) } else { !(is_voter && was_settled) };
     require(is_right, "members", "transfer", || {
         format!("{line}: {reply:?}; the leader is {leader:?}")
+    })?;
+    let leads = reply::items(reply::field(&layout, "leads"));
+    let is_claimed = is_ok && leads.contains(&Value::Integer(bucket.into()));
+    require(!is_claimed || link.machine == target, "members", "layout", || {
+        format!("after {line}, n{} claims to lead {leads:?}", link.machine + 1)
     })
 }

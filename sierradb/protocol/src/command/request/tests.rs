@@ -106,6 +106,8 @@ fn requests_outside_the_frozen_command_enum_round_trip_only_as_any_command() {
         ("ACL GENPASS 5", "acl|genpass"),
         ("ACL DRYRUN ann AUTH hush", "acl|dryrun"),
         (&hello, "hello"),
+        (&format!("{hello} LAYOUT"), "hello"),
+        ("HELLO 2 LAYOUT", "hello"),
         ("ESCAN s - + FIELDS 2 payload event_id", "escan"),
     ];
     for (line, name) in added {

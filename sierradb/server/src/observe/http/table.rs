@@ -139,6 +139,11 @@ pub const METRICS: &[Metric] = &[
     counter("sierradb_sent_bytes_total", "Bytes sent to clients.", |it| {
         one(it.server.metrics.output_bytes.get())
     }),
+    counter(
+        "sierradb_forwarded_requests_total",
+        "Requests for one stream, key or partition that reached a node which did not lead its bucket.",
+        |it| one(it.server.metrics.forwarded.get()),
+    ),
     gauge("sierradb_output_buffer_bytes", "Memory for output not yet read by clients.", |it| {
         one(it.server.output.used_bytes())
     }),

@@ -11,7 +11,7 @@ use crate::serve::handler::append::{self, AppendKey};
 use crate::serve::handler::strict::Lookup;
 use crate::serve::handler::{
     Caller, acl, channel, client, config_get, diagnose, ebackup, ecluster, follow, group, info,
-    look, mistakes, pull, read, removal, seek, system, transaction, write, written,
+    look, mistakes, pull, read, removal, routing, seek, system, transaction, write, written,
 };
 use crate::serve::session::multi::Multi;
 use crate::serve::session::order::Touches;
@@ -92,6 +92,7 @@ pub(crate) fn run(caller: &mut Caller<'_>, command: AnyCommand, target: Target) 
     if Profile::of(&command).is_audited {
         super::audit::log(caller, &command);
     }
+    routing::count_forwarded(caller.shared, &command, &target);
     // The `wildcard_enum_match_arm` lint fails if a new `AnyCommand` variant has no arm here.
     match command {
         AnyCommand::Base(command) => run_base(caller, command, target),
@@ -127,7 +128,10 @@ pub(crate) fn run(caller: &mut Caller<'_>, command: AnyCommand, target: Target) 
         AnyCommand::AclDryRun(command) => Work::Done(acl::dry_run(caller, &command)),
         AnyCommand::AclGenPass(command) => Work::Done(acl::generate_password(caller, command)),
         AnyCommand::AclShare(_) => acl::share(caller),
-        AnyCommand::CheckedHello(it) => system::hello(caller, &it.hello, Some(it.database_id)),
+        AnyCommand::CheckedHello(it) => {
+            system::hello(caller, &it.hello, Some(it.database_id), false)
+        }
+        AnyCommand::LayoutHello(it) => system::hello(caller, &it.hello, it.database_id, true),
         _ => misled(command.spec().name),
     }
 }
@@ -173,7 +177,7 @@ fn run_base(caller: &mut Caller<'_>, command: Command, target: Target) -> Work {
         Command::Acl(command) => acl::run(caller, command),
         Command::Info(sections) => info::info(caller, &sections),
         Command::DbSize => info::db_size(caller),
-        Command::Hello(hello) => system::hello(caller, &hello, None),
+        Command::Hello(hello) => system::hello(caller, &hello, None, false),
         Command::Auth(auth) => system::auth(caller, &auth),
 
         Command::EAck(command) => Work::Done(follow::acknowledge(caller, command)),

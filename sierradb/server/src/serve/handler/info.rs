@@ -227,6 +227,7 @@ impl Report<'_> {
         text.line("client_query_buffer_limit_disconnections", metrics.closed_uploads.get());
         text.line("client_output_buffer_limit_disconnections", metrics.closed_slow.get());
         text.line("total_error_replies", errors);
+        text.line("total_forwarded_requests", metrics.forwarded.get());
     }
 
     fn replication(&self, text: &mut InfoText) {

@@ -32,6 +32,7 @@ mod mistakes;
 mod pull;
 pub(crate) mod read;
 mod removal;
+mod routing;
 mod seek;
 mod strict;
 mod system;

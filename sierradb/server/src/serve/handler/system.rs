@@ -9,7 +9,7 @@ use sierradb_protocol::{Refusal, Value};
 use uuid::Uuid;
 
 use crate::base::config::DEFAULT_USER;
-use crate::serve::handler::Caller;
+use crate::serve::handler::{Caller, routing};
 use crate::serve::session::state::SessionState;
 use crate::serve::session::{Reply, Work};
 use crate::services::users::Access;
@@ -69,7 +69,12 @@ fn log_in(caller: &mut Caller<'_>, command: &str, auth: &Auth) -> Result<(), Ref
 
 /// Runs `HELLO`, applying all of its options or none. A client that expects another database is disconnected, so that
 /// requests pipelined after `HELLO` do not run.
-pub(crate) fn hello(caller: &mut Caller<'_>, hello: &Hello, expected: Option<Uuid>) -> Work {
+pub(crate) fn hello(
+    caller: &mut Caller<'_>,
+    hello: &Hello,
+    expected: Option<Uuid>,
+    with_layout: bool,
+) -> Work {
     if let Some(auth) = &hello.auth
         && let Err(refusal) = log_in(caller, "HELLO", auth)
     {
@@ -114,11 +119,14 @@ pub(crate) fn hello(caller: &mut Caller<'_>, hello: &Hello, expected: Option<Uui
         num_partitions: caller.shared.database.partition_count(),
     };
     let mut reply = Value::collect(|sink| reply.write_with_database_id(sink, found));
-    if let Value::Map(entries) = &mut reply
-        && !prefixes.iter().any(Bytes::is_empty)
-    {
-        let prefixes = Value::Array(prefixes.into_iter().map(Value::Bulk).collect());
-        entries.push((Value::Bulk("read_prefixes".into()), prefixes));
+    if let Value::Map(entries) = &mut reply {
+        if with_layout {
+            entries.extend(routing::layout(caller.shared));
+        }
+        if !prefixes.iter().any(Bytes::is_empty) {
+            let prefixes = Value::Array(prefixes.into_iter().map(Value::Bulk).collect());
+            entries.push((Value::Bulk("read_prefixes".into()), prefixes));
+        }
     }
     Work::Done(Reply::Tree(reply))
 }

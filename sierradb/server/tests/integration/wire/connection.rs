@@ -112,6 +112,19 @@ fn client_reply_off_and_skip_modes_suppress_replies() {
 }
 
 #[test]
+fn hello_reports_the_layout_only_after_a_login() {
+    let server = TestServer::with("auth.password = 'hush'\nbucket.count = 2");
+    let mut client = server.connect();
+    client.fails("HELLO 3 LAYOUT", "NOAUTH ");
+    client.fails("HELLO 3 LAYOUT AUTH default wrong", "WRONGPASS ");
+    let layout = client.call("HELLO 3 layout AUTH default hush");
+    assert_eq!(layout.string("key_rule"), "whole-name");
+    assert_eq!(layout.list("leads"), [Value::Integer(0), Value::Integer(1)]);
+    let other = "HELLO 3 LAYOUT DATABASE_ID 550e8400-e29b-41d4-a716-446655440000";
+    client.fails(other, "INVALIDARG this server has database");
+}
+
+#[test]
 fn hello_returns_the_database_id_and_disconnects_a_client_that_expects_another_id() {
     let server = TestServer::with("auth.password = 'hush'");
     let mut client = server.connect();
