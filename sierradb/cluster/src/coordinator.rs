@@ -56,11 +56,8 @@ impl Node {
     /// the nodes that have a replica.
     pub async fn find_leader(&self, bucket_id: u16, is_in_doubt: bool) -> Option<NodeId> {
         let shared = &self.shared;
-        if is_in_doubt
-            && shared.replicas.active(bucket_id).is_none()
-            && let Some(leader) = shared.ask_who_leads(bucket_id).await
-        {
-            shared.replicas.hint(bucket_id, leader);
+        if is_in_doubt {
+            shared.leader_for_sure(bucket_id).await;
         }
         shared.who_plans(bucket_id).map(|(node, _)| node)
     }

@@ -52,6 +52,13 @@ sierradb_io::knobs! {
     /// Maximum number of message batches that wait for writes to become durable. Further messages are dropped.
     MAX_HELD: usize = 1024, least 16;
 
+    /// Maximum number of read index requests that a replica has in flight. Further readers share the next request.
+    READ_INDEX_REQUESTS: usize = 8, least 1;
+
+    /// Maximum number of reads in flight to one peer. Further reads wait, so that these requests and their replies
+    /// leave room on the link for appends.
+    OPEN_READS_PER_PEER: usize = 256, least 8;
+
     /// Number of events in the first chunk of a read that this node serves for a peer. The chunk size doubles after
     /// each chunk that is read within `PIECE_QUICK`.
     PIECE_EVENTS: usize = 32, least 1;

@@ -52,6 +52,7 @@ pub use membership::table::{AmendError, Charter, NodeState};
 pub use membership::welcome::Welcome;
 pub use message::report::{CopyBytes, Movement, Stage};
 pub use node::Node;
+pub use read::watermarks::BucketWatch;
 pub use repair::integrity::{Corruption, Integrity, RecoveryProgress};
 pub use repair::new_quorum::{Recovery, RecoveryError, Salvage};
 pub use replica::ElectionSlots;

@@ -58,6 +58,27 @@ pub const PREVIEW_INTERVAL: Duration = Duration::from_secs(1);
 /// Ticks after which an unanswered read index request is retried.
 pub const READ_AGAIN_TICKS: u32 = 4;
 
+/// A read after `READONLY` reuses a read index that was requested less than this long ago.
+pub const LOCAL_READ_AGE: Duration = Duration::from_secs(1);
+
+/// How often a replica renews its read index while a client wants local reads.
+pub const LOCAL_READ_RENEWAL: Duration = Duration::from_millis(300);
+
+/// How often a node asks the peers that send no reports which buckets they lead.
+pub const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+/// A timer that fires this late shows that the process has stalled.
+pub const STALL_MIN: Duration = Duration::from_millis(200);
+
+/// A node transfers its leaderships once it has lost this much time in recent stalls.
+pub const STARVED_AFTER: Duration = Duration::from_millis(1_500);
+
+/// The most memory for replies that wait for room on their links. Further replies are dropped.
+pub const WAITING_REPLIES_BYTES: usize = 128 << 20;
+
+/// The memory that a waiting reply takes in addition to its content.
+pub const WAITING_REPLY_OVERHEAD_BYTES: usize = 4 << 10;
+
 /// Timeout for a request to another node.
 pub const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 

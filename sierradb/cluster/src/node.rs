@@ -14,6 +14,7 @@
 //!   all replicas), `stop` (end the other tasks). `dismissed` also fires alone, when the cluster refuses this node.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
@@ -35,6 +36,8 @@ use crate::membership::rebalance::Holders;
 use crate::membership::registry::Layout;
 use crate::membership::table::{Row, Table};
 use crate::membership::trust::{Greeting, Trust};
+use crate::read::demand::{Demand, DemandGuard};
+use crate::read::watermarks::Watched;
 use crate::repair::tasks::Repairs;
 use crate::replication::driver::Driver;
 use crate::replication::handle::ReplicaHandle;
@@ -46,6 +49,8 @@ use crate::start::NodeOptions;
 #[derive(Clone)]
 pub struct Node {
     pub(crate) shared: Arc<Shared>,
+    /// Set if reads through this handle may be [local](crate::read::local).
+    pub(crate) local_reads: Option<Arc<DemandGuard>>,
 }
 
 /// State shared by the tasks of a node.
@@ -86,6 +91,14 @@ pub(crate) struct Shared {
     greetings: Mutex<BTreeMap<NodeId, Greeting>>,
     /// The queue of unanswered appends for each bucket.
     pub(crate) lines: Vec<Arc<AppendQueue>>,
+    /// For each bucket, the readers that wait for its new events.
+    pub(crate) watched: Vec<Watched>,
+    /// The clients that want local reads.
+    pub(crate) local_readers: Arc<Demand>,
+    /// The newest append time that a leader has reported to an ordered read.
+    pub(crate) remote_event_ns: AtomicU64,
+    /// Whether this process stalls so often that it should not lead.
+    pub(crate) is_starved: AtomicBool,
     /// Pauses new appends while a backup takes its snapshot.
     pub(crate) gate: Gate,
     pub(crate) append_timeout: Duration,
@@ -147,6 +160,10 @@ impl Node {
             peers: Mutex::new(peers),
             greetings: Mutex::default(),
             lines: buckets.clone().map(|_| Arc::default()).collect(),
+            watched: buckets.clone().map(|_| Watched::default()).collect(),
+            local_readers: Arc::default(),
+            remote_event_ns: AtomicU64::new(0),
+            is_starved: AtomicBool::new(false),
             gate: Gate::default(),
             append_timeout: options.database.append_timeout,
             replace_after: options.replace_after,
@@ -168,14 +185,17 @@ impl Node {
             shared.mind("follow", bucket.into(), Arc::clone(&shared).follow_when_needed(bucket));
         }
         shared.mind("balance", 0, Arc::clone(&shared).balance());
+        shared.mind("leaders", 0, Arc::clone(&shared).poll_leaders());
+        shared.mind("starvation", 0, Arc::clone(&shared).watch_for_starvation());
         shared.mind("reconcile", 0, Arc::clone(&shared).reconcile());
         shared.mind("host", 0, Arc::clone(&shared).host());
         shared.mind("table", 0, Arc::clone(&shared).keep_table());
         shared.mind("history", 0, Arc::clone(&shared).inherit_history());
-        shared.mind("preview", 0, Self { shared: Arc::clone(&shared) }.keep_previewing());
+        let node = Self { shared: Arc::clone(&shared), local_reads: None };
+        shared.mind("preview", 0, node.clone().keep_previewing());
         let name = TaskName { role: "link", key: 0 };
         shared.io.spawner().spawn(name, Box::pin(Arc::clone(&shared).listen(trust)));
-        Self { shared }
+        node
     }
 
     /// Returns the local database, for operations that need no consensus.
@@ -199,6 +219,16 @@ impl Node {
         self.shared.replicas.leader(bucket_id)
     }
 
+    /// Returns whether this node has a replica of a bucket that serves reads.
+    pub fn serves(&self, bucket_id: u16) -> bool {
+        self.shared.replicas.active(bucket_id).is_some()
+    }
+
+    /// Returns the number of replies to connected peers that were dropped because their links had no room.
+    pub fn dropped_replies(&self) -> u64 {
+        self.shared.calls.dropped_replies()
+    }
+
     /// Waits until this node is removed or replaced. It no longer serves requests then.
     pub async fn removed(&self) {
         self.shared.removed.cancelled().await;
@@ -213,7 +243,9 @@ impl Node {
     /// Transfers leaderships, stops the replicas, finishes in-flight writes and releases the directory lock.
     pub async fn close(&self) {
         self.shared.closing.cancel();
-        self.shared.hand_over_all().await;
+        if !self.shared.hand_over_all().await {
+            self.shared.io.mark(site!("cluster.stopped_while_leading"));
+        }
         self.shared.dismissed.cancel();
         self.shared.stop.cancel();
         self.shared.database.close().await;
@@ -348,6 +380,7 @@ impl Shared {
         let (key, retired) = (log.bucket_id().into(), self.dismissed.child_token());
         let handle = ReplicaHandle::new(log, id, retired.clone());
         self.replicas.add(Arc::clone(&handle));
+        self.mind("fresh", key, Arc::clone(self).keep_fresh(Arc::clone(&handle)));
         let mend = Arc::clone(self).look_after(Arc::clone(&handle));
         self.mind(
             "mend",

@@ -178,6 +178,7 @@ impl Server {
             io: io.clone(),
             database: database.clone(),
             fork,
+            output: output.clone(),
             metrics: metrics.clone(),
             stopping: stopping.clone(),
             reply_max_bytes,

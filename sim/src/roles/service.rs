@@ -3,6 +3,9 @@
 //! While a majority of a bucket's voters is up, free of faults and connected, an append through one of them must succeed within
 //! [`BOUND_MS`]. So that this is tested often, the role keeps one node faulty for longer than that.
 
+mod local_reads;
+
+use futures_util::future::try_join;
 use serde::{Deserialize, Serialize};
 use sierradb_io::Prng;
 use sierradb_protocol::Value;
@@ -22,6 +25,10 @@ use crate::workload::stage::{now_ms, sleep_ms};
 #[rustfmt::skip]
 pub(super) const BUGS: &[Mutant] = &[
     server("unfit_leader_stays", "a leader whose disk is full or stalled does not transfer its leadership", 400),
+    servers(3, "local_reads_never_expire", "a replica that is cut off serves reads after READONLY for ever", 100),
+    servers(3, "readwrite_ignored", "reads stay local after READWRITE", 200),
+    server("last_bucket_unwatched", "a reader of several remote buckets is not woken by the last one", 400),
+    server("prefetch_hides_new_events", "a prefetched batch counts as complete although events have arrived since", 400),
     Mutant { beside: Some(RoleKind::Groups), ..servers(3, "call_without_timeout", "a request to another node waits forever for a lost reply", 200) },
 ];
 
@@ -69,6 +76,10 @@ pub(super) fn draw(draw: &mut Prng, spec: &mut RunSpec) -> Vec<Script<Step>> {
 }
 
 pub(super) async fn play(seat: &Seat, script: &[Timed<Step>]) -> Checked {
+    try_join(append_all(seat, script), local_reads::check(seat)).await.map(drop)
+}
+
+async fn append_all(seat: &Seat, script: &[Timed<Step>]) -> Checked {
     for Timed { at_ms, step } in script {
         seat.at(*at_ms).await;
         if seat.stage.is_quiet() {

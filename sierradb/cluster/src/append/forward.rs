@@ -239,12 +239,6 @@ impl Shared {
             if failed.is_none() || failed == self.replicas.leader(forwarded.bucket_id) {
                 self.wait_for_change(&forwarded).await;
             }
-            if self.replicas.active(forwarded.bucket_id).is_none()
-                && forwarded.place.is_first()
-                && let Some(leader) = self.ask_who_leads(forwarded.bucket_id).await
-            {
-                self.replicas.hint(forwarded.bucket_id, leader);
-            }
             let Some(leader @ (node, term)) = self.who_plans(forwarded.bucket_id) else { continue };
             if forwarded.was_sent && forwarded.looked_back != Some(leader) {
                 if !self.look_back(&mut forwarded, node, term).await {
@@ -259,19 +253,30 @@ impl Shared {
         }
     }
 
+    /// Waits until a retry may succeed. Without a local replica, the first batch in the queue also asks for the leader.
     async fn wait_for_change(&self, forwarded: &ForwardedAppend) {
-        let until = (self.io.clock().now() + LEADER_WAIT).min(forwarded.deadline);
+        let (bucket_id, clock) = (forwarded.bucket_id, self.io.clock());
+        let until = (clock.now() + LEADER_WAIT).min(forwarded.deadline);
         let changed = async {
-            match self.replicas.handle(forwarded.bucket_id) {
+            match self.replicas.active(bucket_id) {
                 Some(handle) => handle.changed.notified().await,
-                None => std::future::pending().await,
+                None => {
+                    let term = self.replicas.leader(bucket_id).map_or(0, |(_, term)| term);
+                    self.replicas.hinted_after(bucket_id, term).await;
+                }
+            }
+        };
+        let pause_and_ask = async {
+            clock.sleep_until(until).await;
+            if forwarded.place.is_first() {
+                self.leader_for_sure(bucket_id).await;
             }
         };
         tokio::select! {
             biased; // the order does not matter: the caller checks again
             () = changed => {}
             () = forwarded.place.woken() => {}
-            () = self.io.clock().sleep_until(until) => {}
+            () = pause_and_ask => {}
         }
     }
 
@@ -424,14 +429,6 @@ impl Shared {
             None => "the leader did not reply in time",
         };
         (0..count).map(|_| unknown(cause)).collect()
-    }
-
-    /// Waits until the bucket has a leader in a term other than `term`.
-    pub(crate) async fn led_anew(&self, bucket_id: u16, term: u64) {
-        let Some(handle) = self.replicas.active(bucket_id) else {
-            return std::future::pending().await;
-        };
-        handle.until(|it| it.leadership.leader != 0 && it.leadership.term != term).await;
     }
 }
 

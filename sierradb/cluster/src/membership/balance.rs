@@ -3,13 +3,13 @@
 //! Raft holds no election while there is a leader, so a restarted node would otherwise never lead again. A node that
 //! sees another one leading at least two more buckets for a while therefore requests one of them. The receiver takes
 //! the initiative, because only it knows whether its disk works. Each transfer narrows the gap, so the process
-//! converges even if each node sees only some of the buckets.
+//! converges although a node can request only the buckets that it holds.
 //!
 //! Every transfer pauses appends briefly. So a node doubles its delay if a request fails, or if it loses a leadership
 //! that it took, for example because its disk stalls now and then.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use sierradb_io::{Mono, NodeId, site};
@@ -106,7 +106,10 @@ impl Shared {
     /// Picks a bucket for this node to take over, and returns it with its leader. Returns `None` if no node leads at
     /// least `own + 2` buckets, or if this node is unfit to lead.
     fn due_lead(&self, own: usize, setbacks: usize) -> Option<(NodeId, Arc<ReplicaHandle>)> {
-        let mut led: BTreeMap<NodeId, Vec<Arc<ReplicaHandle>>> = BTreeMap::new();
+        if self.is_starved.load(Ordering::Relaxed) {
+            return None;
+        }
+        let mut buckets = Vec::new();
         for bucket_id in 0..self.database.bucket_count() {
             // A suspended replica must not block the balancing of other buckets.
             let Some(handle) = self.replicas.active(bucket_id) else { continue };
@@ -114,20 +117,22 @@ impl Shared {
             if handle.status().is_behind || !handle.log.takes_appends() {
                 return None;
             }
-            led.entry(leader).or_default().push(handle);
+            buckets.push((leader, handle));
         }
-        let (leader, mut buckets) = led.into_iter().max_by_key(|(_, buckets)| buckets.len())?;
-        if buckets.len() < own + 2 {
-            return None;
-        }
+        let leaders: Vec<_> =
+            (0..self.database.bucket_count()).filter_map(|it| self.replicas.leader(it)).collect();
+        let total = |node: NodeId| leaders.iter().filter(|(leader, _)| *leader == node).count();
         // Take over only buckets whose other voters are all reachable from this node.
-        buckets.retain(|handle| self.reaches_all(handle.log.bucket_id()));
+        buckets.retain(|(_, handle)| self.reaches_all(handle.log.bucket_id()));
         let layout = self.layout();
-        buckets.retain(|handle| layout.wish(handle.log.bucket_id()).contains(&self.id()));
+        buckets.retain(|(_, handle)| layout.wish(handle.log.bucket_id()).contains(&self.id()));
+        let most =
+            buckets.iter().map(|(leader, _)| total(*leader)).max().filter(|it| *it >= own + 2)?;
+        buckets.retain(|(leader, _)| total(*leader) == most);
         // Vary the chosen bucket by node and by attempt, so that nodes do not all request the same bucket, and a failed
         // request is not repeated.
         let turn = usize::try_from(self.id().0).unwrap_or(0) + setbacks;
-        buckets.get(turn % buckets.len().max(1)).map(|handle| (leader, Arc::clone(handle)))
+        buckets.get(turn % buckets.len().max(1)).cloned()
     }
 
     fn reaches_all(&self, bucket_id: u16) -> bool {

@@ -1,39 +1,13 @@
-//! Transfers the leadership of a bucket, on an operator's request or at shutdown.
+//! Transfers the leadership of a bucket, on an operator's request, at shutdown, or when this node is starved.
 
-use sierradb_io::{NodeId, site};
+use sierradb_io::NodeId;
 
 use super::ids::node_of;
-use crate::limits::{CALL_TIMEOUT, HANDOVER_TIMEOUT, LEADER_WAIT};
+use crate::limits::{HANDOVER_TIMEOUT, LEADER_WAIT};
 use crate::message::rpc::Content;
 use crate::node::Shared;
 
 impl Shared {
-    /// Returns the leader of a bucket, asking other nodes if there is no active local replica.
-    pub(crate) async fn leader_for_sure(&self, bucket_id: u16) -> Option<NodeId> {
-        if self.replicas.active(bucket_id).is_some() {
-            return self.replicas.leader(bucket_id).map(|(leader, _)| leader);
-        }
-        self.ask_who_leads(bucket_id).await.map(|(leader, _)| leader)
-    }
-
-    /// Asks the other voters of a bucket for its leader, and returns the one with the highest term.
-    pub(crate) async fn ask_who_leads(&self, bucket_id: u16) -> Option<(NodeId, u64)> {
-        let mut latest: Option<(NodeId, u64)> = None;
-        for node in self.replicas.others(bucket_id) {
-            let Ok(asked) = self.calls.ask(node, Content::WhoLeads { bucket_id }) else { continue };
-            let told = match self.io.timeout(CALL_TIMEOUT, asked).await {
-                Some(Ok(Content::Leads { leader, term })) if leader != 0 => {
-                    Some((node_of(leader), term))
-                }
-                _ => None,
-            };
-            let claim = told.filter(|(leader, _)| *leader == node).map(|(_, term)| term);
-            self.replicas.record_claim(bucket_id, node, claim);
-            latest = told.filter(|told| latest.is_none_or(|known| known.1 < told.1)).or(latest);
-        }
-        latest
-    }
-
     /// Asks the leader of a bucket to let another node lead.
     pub(crate) fn ask_to_hand_over(&self, bucket_id: u16, leader: NodeId, to: NodeId) {
         if leader == self.id() {
@@ -53,28 +27,28 @@ impl Shared {
         }
     }
 
-    /// Transfers all of this node's leaderships to voters that are up. Waits at most `HANDOVER_TIMEOUT`.
-    pub(crate) async fn hand_over_all(&self) {
+    /// Returns the buckets that this node leads and could transfer, each with the best node to take it.
+    pub(super) fn heirs(&self) -> Vec<(u16, NodeId)> {
+        let led = self.replicas.all().into_iter().filter(|handle| handle.leads());
+        led.filter_map(|handle| {
+            let voters = handle.members().voters;
+            let others = handle.progress().into_iter().filter(|it| it.id != handle.id);
+            let heirs = others.filter(|it| voters.contains(&it.id) && self.is_up(node_of(it.id)));
+            // The voter with the longest log can take over soonest.
+            Some((handle.log.bucket_id(), node_of(heirs.max_by_key(|it| it.matched)?.id)))
+        })
+        .collect()
+    }
+
+    /// Transfers all of this node's leaderships to voters that are up. Returns false if that takes longer than
+    /// `HANDOVER_TIMEOUT`.
+    pub(crate) async fn hand_over_all(&self) -> bool {
         let deadline = self.io.clock().now() + HANDOVER_TIMEOUT;
         loop {
-            let mut is_leading = false;
-            for handle in self.replicas.all().into_iter().filter(|handle| handle.leads()) {
-                let voters = handle.members().voters;
-                let is_up = |id| self.peers().get(&node_of(id)).is_some_and(|peer| peer.is_up);
-                let others = handle.progress().into_iter().filter(|it| it.id != handle.id);
-                // The voter with the longest log can take over soonest.
-                let heirs = others.filter(|it| voters.contains(&it.id) && is_up(it.id));
-                if let Some(heir) = heirs.max_by_key(|it| it.matched) {
-                    is_leading = true;
-                    self.hand_over(handle.log.bucket_id(), node_of(heir.id));
-                }
-            }
-            if !is_leading {
-                return;
-            }
-            if self.io.clock().now() >= deadline {
-                self.io.mark(site!("cluster.stopped_while_leading"));
-                return;
+            let heirs = self.heirs();
+            heirs.iter().for_each(|(bucket_id, heir)| self.hand_over(*bucket_id, *heir));
+            if heirs.is_empty() || self.io.clock().now() >= deadline {
+                return heirs.is_empty();
             }
             self.io.sleep(LEADER_WAIT / 10).await;
         }

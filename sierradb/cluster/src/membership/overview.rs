@@ -191,7 +191,7 @@ impl Node {
 }
 
 impl Shared {
-    pub(super) fn is_up(&self, node: NodeId) -> bool {
+    pub(crate) fn is_up(&self, node: NodeId) -> bool {
         self.peers().get(&node).is_some_and(|peer| peer.is_up)
     }
 

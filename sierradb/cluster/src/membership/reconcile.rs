@@ -1,10 +1,11 @@
 //! The task that takes the [next step](super::plan) for each bucket that this node leads, and reports the state of the
-//! local replicas to all nodes. It sends nothing in a cluster that has never changed, lacks no replica and has
-//! healthy disks.
+//! local replicas to all nodes. Nodes without a replica of a bucket learn its leader from these reports.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
 use sierradb::replica::Membership;
 use sierradb_io::{LinkEpoch, Mono, NodeId, mutant, mutant_flag, site};
 
@@ -14,7 +15,7 @@ use super::plan::{Bugs, Situation, Step, Verdict};
 use super::registry::Layout;
 use super::table::NodeState;
 use crate::limits::{RECONCILE_LOOK, REPORT_AGAIN};
-use crate::message::report::{DiskTrouble, Held, Lead, Movement, Report, Stage};
+use crate::message::report::{Held, Lead, Movement, Report, Stage};
 use crate::message::rpc::Content;
 use crate::node::Shared;
 use crate::replica::{Progress, Proposal};
@@ -56,12 +57,12 @@ struct Look {
 }
 
 impl Shared {
-    /// Runs a reconciliation pass several times a second, until shutdown.
+    /// Runs a reconciliation pass several times a second and after each won election, until shutdown.
     pub(crate) async fn reconcile(self: Arc<Self>) {
         let sent = (Report::default(), Mono(0), 0);
         let mut reconciler = Reconciler { shared: Arc::clone(&self), leads: BTreeMap::new(), sent };
         while !self.dismissed.is_cancelled() {
-            self.io.sleep(RECONCILE_LOOK).await;
+            self.io.timeout(RECONCILE_LOOK, reconciler.elected()).await;
             reconciler.look();
         }
     }
@@ -87,6 +88,19 @@ impl Shared {
 }
 
 impl Reconciler {
+    /// Waits until a local replica accepts appends in a term that has not been reported yet.
+    async fn elected(&self) {
+        let wait = |handle: Arc<ReplicaHandle>| async move {
+            let reported = self.leads.get(&handle.log.bucket_id()).map(|it| it.term);
+            handle.until(|it| it.planning > reported && it.leadership.leader == handle.id).await;
+        };
+        let mut waits: FuturesUnordered<_> =
+            self.shared.replicas.all().into_iter().map(wait).collect();
+        if waits.next().await.is_none() {
+            std::future::pending::<()>().await;
+        }
+    }
+
     fn look(&mut self) {
         let shared = Arc::clone(&self.shared);
         let (now, layout) = (shared.io.clock().now(), shared.layout());
@@ -114,10 +128,7 @@ impl Reconciler {
             replicas.push(Held { bucket_id, id: handle.id, members, lead });
         }
         let (table_version, disk) = (look.layout.table.version, shared.disk_trouble());
-        let has_disk_news = disk != DiskTrouble::default() || disk != self.sent.0.disk;
-        if table_version > 0 || !shared.replicas.are_as_at_first() || has_disk_news {
-            self.send(now, Report { life: shared.life, table_version, replicas, log_bytes, disk });
-        }
+        self.send(now, Report { life: shared.life, table_version, replicas, log_bytes, disk });
     }
 
     /// Sends the report if it has changed, and also periodically, because reports can be lost.
@@ -132,7 +143,7 @@ impl Reconciler {
         for peer in peers.into_iter().filter(|peer| peer.node != shared.id()) {
             match peer.is_up {
                 true if peer.is_outdated => {}
-                true => shared.calls.answer(
+                true => shared.calls.notify(
                     CallId { peer: peer.node, number: *count },
                     Content::Report(report.clone()),
                 ),

@@ -2,10 +2,13 @@
 
 use std::sync::Arc;
 
+use futures_util::TryStreamExt;
+use futures_util::stream::FuturesUnordered;
 use sierradb::{
     EventBatch, EventRecord, EventVisitor, PartitionId, ReadError, ReadRange, StreamId, Visited,
 };
 use sierradb_io::{NodeId, mutant, site};
+use tokio::sync::oneshot;
 use uuid::Uuid;
 
 use crate::limits::{CALL_TIMEOUT, LEADER_WAIT};
@@ -32,14 +35,23 @@ impl Node {
             }
             let bucket_id = event.partition_id.get() % database.bucket_count();
             drop(event);
-            if let Some(event) = shared.event_in(bucket_id, event_id).await? {
+            if let Some(event) = self.event_in(bucket_id, event_id).await? {
                 return Ok(Some(event));
             }
         }
         let hinted = database.partition_of_key(event_id);
-        let mut best: Option<EventRecord> = None;
-        for bucket_id in 0..database.bucket_count() {
-            let found = shared.event_in(bucket_id, event_id).await?;
+        let (mut best, mut buckets) = (None, Vec::from_iter(0..database.bucket_count()));
+        // The ids that the server generates or derives name their partition. No other event takes priority over one there.
+        if matches!(event_id.get_version_num(), 7 | 8) {
+            let bucket_id = buckets.remove((hinted.get() % database.bucket_count()).into());
+            best = self.event_in(bucket_id, event_id).await?;
+            if best.as_ref().is_some_and(|it| it.partition_id == hinted) {
+                return Ok(best);
+            }
+        }
+        let mut lookups: FuturesUnordered<_> =
+            buckets.into_iter().map(|it| self.event_in(it, event_id)).collect();
+        while let Some(found) = lookups.try_next().await? {
             best = best
                 .into_iter()
                 .chain(found)
@@ -62,7 +74,7 @@ impl Node {
         {
             return Ok(found);
         }
-        self.shared.event_in(bucket_id, event_id).await
+        self.event_in(bucket_id, event_id).await
     }
 
     /// A linearizable [`Database::read_stream`](sierradb::Database::read_stream).
@@ -106,7 +118,7 @@ impl Node {
         visitor: &mut dyn EventVisitor,
     ) -> Result<Visited, ReadError> {
         let shared = &self.shared;
-        let here = match shared.catch_up(partition).await {
+        let here = match self.catch_up(partition).await {
             Ok(()) => shared.database.visit_stream(partition, stream_id, range, visitor).await,
             Err(error) => Err(error),
         };
@@ -130,7 +142,7 @@ impl Node {
         visitor: &mut dyn EventVisitor,
     ) -> Result<Visited, ReadError> {
         let shared = &self.shared;
-        let here = match shared.catch_up(partition).await {
+        let here = match self.catch_up(partition).await {
             Ok(()) => shared.database.visit_partition(partition, range, visitor).await,
             Err(error) => Err(error),
         };
@@ -149,7 +161,7 @@ impl Node {
         stream_id: &StreamId,
     ) -> Result<Option<u64>, ReadError> {
         let shared = &self.shared;
-        let here = match shared.catch_up(partition).await {
+        let here = match self.catch_up(partition).await {
             Ok(()) => shared.database.stream_version(partition, stream_id).await,
             Err(error) => Err(error),
         };
@@ -168,7 +180,7 @@ impl Node {
         partition: PartitionId,
     ) -> Result<Option<u64>, ReadError> {
         let shared = &self.shared;
-        let here = match shared.catch_up(partition).await {
+        let here = match self.catch_up(partition).await {
             Ok(()) => shared.database.partition_sequence(partition),
             Err(error) => Err(error),
         };
@@ -176,30 +188,32 @@ impl Node {
         let question = Question::Sequence { partition: partition.get() };
         shared.ask_position(partition, question, error).await
     }
-}
 
-impl Shared {
     /// Looks up an event in the local replica of a bucket. If that read fails, asks another node that holds the bucket.
     async fn event_in(
         &self,
         bucket_id: u16,
         event_id: Uuid,
     ) -> Result<Option<EventRecord>, ReadError> {
-        let here = self.event_here(bucket_id, event_id, true).await;
+        let (shared, partition) = (&self.shared, PartitionId::new(bucket_id));
+        let here = shared.event_here(bucket_id, event_id, self.catch_up(partition)).await;
         let Err(error) = here else { return here };
         let question = Question::EventIn { bucket_id, event_id };
-        Ok(self.ask(PartitionId::new(bucket_id), question, error).await?.events.into_iter().next())
+        Ok(shared.ask(partition, question, error).await?.events.into_iter().next())
     }
+}
 
-    /// Looks up an event locally. The result may come from any bucket, but `None` is conclusive only for `bucket_id`.
+impl Shared {
+    /// Looks up an event locally, after `catch_up`. The result may come from any bucket, but `None` is conclusive only
+    /// for `bucket_id`.
     async fn event_here(
         &self,
         bucket_id: u16,
         event_id: Uuid,
-        may_leave: bool,
+        catch_up: impl Future<Output = Result<(), ReadError>>,
     ) -> Result<Option<EventRecord>, ReadError> {
         let handle = self.replicas.handle(bucket_id).ok_or(ReadError::NoLeader { bucket_id })?;
-        self.caught_up(PartitionId::new(bucket_id), may_leave).await?;
+        catch_up.await?;
         // Search only `bucket_id` if removals are enabled, because other local buckets may not have applied a removal
         // yet. Also do so after an error, because corruption in another bucket must not fail this lookup.
         let found = if !self.checks_removals()
@@ -253,17 +267,13 @@ impl Shared {
         })
     }
 
-    /// Waits until the local replica has applied everything that is committed now. Fails if the replica lags because of
-    /// a slow disk, so that the caller can read from another node.
-    async fn catch_up(&self, partition: PartitionId) -> Result<(), ReadError> {
-        self.caught_up(partition, true).await
-    }
-
-    /// Like `catch_up`, but waits even if the replica lags: for a forwarded read, a slow answer is better than none.
+    /// Waits for the local replica even if it lags: for a forwarded read, a slow answer is better than none.
     async fn catch_up_for_another(&self, partition: PartitionId) -> Result<(), ReadError> {
         self.caught_up(partition, false).await
     }
 
+    /// Waits until the local replica has applied everything that is committed now. With `may_leave`, it fails instead if
+    /// the replica lags because of a slow disk.
     pub(crate) async fn caught_up(
         &self,
         partition: PartitionId,
@@ -277,8 +287,12 @@ impl Shared {
         if mutant!(self.io, read_without_question) {
             return Ok(());
         }
+        let asked = self.io.clock().now();
         match self.io.timeout(self.append_timeout, handle.visible(may_leave)).await {
-            Some(true) => Ok(()),
+            Some(true) => {
+                handle.freshness.confirm(asked);
+                Ok(())
+            }
             Some(false) | None => Err(refused),
         }
     }
@@ -287,7 +301,7 @@ impl Shared {
     /// until the deadline, because connections are not up yet just after startup. Stops early if every node reports a
     /// read failure.
     pub(super) async fn ask_others(
-        &self,
+        self: &Arc<Self>,
         partition: PartitionId,
         question: Question,
     ) -> Option<ReadReply> {
@@ -303,19 +317,18 @@ impl Shared {
             open.retain(|node| !unable.contains(node));
             open.sort_by_key(|node| Some(*node) != leader);
             for node in std::mem::take(&mut open) {
-                let worded = self.worded_for(node, &question);
-                let told = match worded.map(|it| self.calls.ask(node, Content::Read(it))) {
-                    Some(Ok(asked)) => self.io.timeout(CALL_TIMEOUT, asked).await,
-                    Some(Err(_)) | None => None,
-                };
-                match told {
-                    Some(Ok(Content::Found(answer @ ReadReply::Failed(_)))) => {
+                match self.spawn_read_on(node, question.clone()).await {
+                    Some(answer @ ReadReply::Failed(_)) => {
                         unable.push(node);
                         failed = Some(answer);
                     }
-                    Some(Ok(Content::Found(ReadReply::NotNow))) => open.push(node),
-                    Some(Ok(Content::Found(found))) => return Some(found),
-                    _ => open.push(node),
+                    Some(ReadReply::NotNow) | None => open.push(node),
+                    Some(found) => {
+                        if let Some(handle) = self.replicas.handle(bucket_id) {
+                            handle.freshness.bypass(self.io.clock().now());
+                        }
+                        return Some(found);
+                    }
                 }
             }
             if open.is_empty() {
@@ -328,8 +341,34 @@ impl Shared {
         }
     }
 
+    /// Runs a read in its own task, so that a client who does not take its replies holds none of the peer's permits.
+    async fn spawn_read_on(
+        self: &Arc<Self>,
+        node: NodeId,
+        question: Question,
+    ) -> Option<ReadReply> {
+        let (shared, (mut sender, reply)) = (Arc::clone(self), oneshot::channel());
+        self.mind("ask", node.0.into(), async move {
+            tokio::select! {
+                biased; // a cancelled read should not be sent
+                () = sender.closed() => {}
+                reply = shared.read_on(node, &question) => drop(sender.send(reply)),
+            }
+        });
+        reply.await.ok()?
+    }
+
+    async fn read_on(&self, node: NodeId, question: &Question) -> Option<ReadReply> {
+        let _permit = self.calls.read_permit(node).await?;
+        let asked = self.calls.ask(node, Content::Read(self.worded_for(node, question)?)).ok()?;
+        match self.io.timeout(CALL_TIMEOUT, asked).await?.ok()? {
+            Content::Found(reply) => Some(reply),
+            _ => None,
+        }
+    }
+
     pub(super) async fn ask(
-        &self,
+        self: &Arc<Self>,
         partition: PartitionId,
         question: Question,
         error: ReadError,
@@ -344,7 +383,7 @@ impl Shared {
     }
 
     async fn ask_position(
-        &self,
+        self: &Arc<Self>,
         partition: PartitionId,
         question: Question,
         error: ReadError,
@@ -375,7 +414,8 @@ impl Shared {
                 EventBatch { events: event.into_iter().collect(), has_more: false }.into()
             }
             Question::EventIn { bucket_id, event_id } => {
-                let event = self.event_here(bucket_id, event_id, false).await?;
+                let catch_up = self.catch_up_for_another(PartitionId::new(bucket_id));
+                let event = self.event_here(bucket_id, event_id, catch_up).await?;
                 EventBatch { events: event.into_iter().collect(), has_more: false }.into()
             }
             Question::Places { bucket_id, event_id } => {

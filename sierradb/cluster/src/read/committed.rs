@@ -1,11 +1,14 @@
 //! Readers that wait for the current commit index. One request to the leader serves all readers that arrived before it
-//! was sent.
+//! was sent. Several requests can be in flight, so that a reader need not wait for an earlier one to return.
 
 mod recompute;
+
+use std::collections::VecDeque;
 
 use sierradb_io::MutantFlag;
 use tokio::sync::oneshot;
 
+use crate::knobs::READ_INDEX_REQUESTS;
 use crate::limits::READ_AGAIN_TICKS;
 
 /// A read that waits for its replica to catch up.
@@ -27,8 +30,8 @@ struct Answered {
 pub(crate) struct Reads {
     /// Readers that arrived after the last read index request was sent.
     waiting: Vec<Reader>,
-    /// Readers that wait for the request in flight.
-    asking: Vec<Reader>,
+    /// Readers that wait for a reply, with the number of the first request that was sent after they arrived.
+    asking: VecDeque<(u64, Vec<Reader>)>,
     /// The request number of the most recent read index request.
     last: u64,
     age_ticks: u32,
@@ -45,13 +48,14 @@ impl Reads {
         self.waiting.extend(readers);
     }
 
-    /// Starts a read index request if readers are waiting and none is in flight, and returns its number.
+    /// Starts a read index request if readers are waiting and few are in flight, and returns its number.
     pub(crate) fn next_question(&mut self) -> Option<u64> {
-        if !self.asking.is_empty() || self.waiting.is_empty() {
+        if self.asking.len() >= READ_INDEX_REQUESTS.get() || self.waiting.is_empty() {
             return None;
         }
-        self.asking = std::mem::take(&mut self.waiting);
-        Some(self.ask())
+        let number = self.ask();
+        self.asking.push_back((number, std::mem::take(&mut self.waiting)));
+        Some(number)
     }
 
     fn ask(&mut self) -> u64 {
@@ -60,7 +64,7 @@ impl Reads {
         self.last
     }
 
-    /// Advances one tick, and returns a new request number if the request in flight must be retried. Drops cancelled
+    /// Advances one tick, and returns a new request number if the last request must be retried. Drops cancelled
     /// readers, so that they do not pile up while the disk stalls.
     pub(crate) fn tick(&mut self) -> Option<u64> {
         self.keep(|reader| !reader.tell.is_closed());
@@ -70,20 +74,21 @@ impl Reads {
         is_due.then(|| self.ask())
     }
 
-    /// Records `index` as the read index for request `number`.
+    /// Records `index` as the read index for request `number` and all earlier ones.
     pub(crate) fn answer(&mut self, number: u64, index: u64) {
         self.committed = self.committed.max(index);
-        if number == self.last && !self.asking.is_empty() {
-            let readers = std::mem::take(&mut self.asking);
+        while let Some((_, readers)) = self.asking.pop_front_if(|(first, _)| *first <= number) {
             self.answered.push(Answered { index, ticks: 0, readers });
         }
     }
 
     fn keep(&mut self, keep: impl Fn(&Reader) -> bool) {
         let answered = self.answered.iter_mut().map(|it| &mut it.readers);
-        for readers in answered.chain([&mut self.waiting, &mut self.asking]) {
+        let asking = self.asking.iter_mut().map(|(_, readers)| readers);
+        for readers in answered.chain(asking).chain([&mut self.waiting]) {
             readers.retain(&keep);
         }
+        self.asking.retain(|(_, readers)| !readers.is_empty());
         self.answered.retain(|it| !it.readers.is_empty());
     }
 
@@ -126,6 +131,19 @@ mod tests {
     use tokio::sync::oneshot::error::TryRecvError;
 
     use super::*;
+
+    #[test]
+    fn a_read_index_serves_only_the_readers_that_arrived_before_its_request() {
+        let mut reads = Reads::default();
+        let mut requests = [0; 3].map(|_| {
+            let (tell, told) = oneshot::channel();
+            reads.add(vec![Reader { tell, may_leave: false }]);
+            (reads.next_question().unwrap(), told)
+        });
+        reads.answer(requests[1].0, 7);
+        reads.applied(7);
+        assert_eq!(requests.each_mut().map(|it| it.1.try_recv().is_ok()), [true, true, false]);
+    }
 
     #[test]
     fn cancelled_readers_are_dropped_even_if_nothing_is_applied() {

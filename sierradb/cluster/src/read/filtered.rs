@@ -28,7 +28,7 @@ impl Node {
         range: ReadRange,
     ) -> Result<Matches, ReadError> {
         let shared = &self.shared;
-        let here = match shared.caught_up(partition, true).await {
+        let here = match self.catch_up(partition).await {
             Ok(()) => shared.database.search(partition, search, range).await,
             Err(error) => Err(error),
         };

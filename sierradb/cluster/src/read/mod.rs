@@ -9,10 +9,13 @@
 //! # Invariant
 //!
 //! A read that goes through this module sees everything that was committed before it began, and nothing uncommitted.
+//! Only [`local`] reads may lag.
 
 pub(crate) mod ask;
 pub(crate) mod committed;
+pub(crate) mod demand;
 mod filtered;
+pub(crate) mod local;
 pub(crate) mod ordered;
 pub(crate) mod pieces;
 mod removed;

@@ -7,6 +7,7 @@
 //! latest one. The read then includes everything that was acknowledged before it began.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use futures_util::future::try_join_all;
 use sierradb::{ClosedBucket, Horizon, PartitionId, ReadError, ReadRange, TimedEvent};
@@ -32,12 +33,14 @@ impl Node {
             let buckets = 0..shared.database.bucket_count();
             try_join_all(buckets.map(move |bucket_id| shared.close(bucket_id, time_ns)))
         };
-        let known_ns = shared.database.newest_event_ns();
+        let known_ns =
+            shared.database.newest_event_ns().max(shared.remote_event_ns.load(Ordering::Relaxed));
         let buckets = close_all(known_ns).await?;
         let newest_ns = buckets.iter().map(|bucket| bucket.newest_ns).max().unwrap_or(0);
         if newest_ns <= known_ns {
             return Ok(Horizon::new(known_ns, &buckets));
         }
+        shared.remote_event_ns.fetch_max(newest_ns, Ordering::Relaxed);
         shared.io.mark(site!("order.second_round"));
         Ok(Horizon::new(newest_ns, &close_all(newest_ns).await?))
     }
@@ -98,11 +101,7 @@ impl Shared {
                     return closed;
                 }
                 self.io.sleep(LEADER_WAIT / 10).await;
-                if self.replicas.active(bucket_id).is_none()
-                    && let Some(leader) = self.ask_who_leads(bucket_id).await
-                {
-                    self.replicas.hint(bucket_id, leader);
-                }
+                self.leader_for_sure(bucket_id).await;
             }
         };
         let closed = self.io.timeout(self.append_timeout, attempts).await;

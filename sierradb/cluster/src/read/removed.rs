@@ -50,7 +50,7 @@ impl Node {
             Subject::Stream(id) => Some(id),
             Subject::Partition => None,
         };
-        let here = match (shared.caught_up(partition, true).await, stream) {
+        let here = match (self.catch_up(partition).await, stream) {
             (Ok(()), Some(id)) => database.visit_stream(partition, id, range, visitor).await,
             (Ok(()), None) => database.visit_partition(partition, range, visitor).await,
             (Err(error), _) => Err(error),

@@ -4,6 +4,7 @@
 //! partition, the sequence and the stream. An older release is asked [`Question::EventIn`], and finds at most one event.
 
 use bytes::Bytes;
+use futures_util::future::try_join_all;
 use sierradb::{EventBatch, EventPlace, EventRecord, PartitionId, ReadError};
 use uuid::Uuid;
 
@@ -17,20 +18,17 @@ impl Node {
     /// Fails with a [`ReadError`] if a bucket cannot be read on any node.
     pub async fn locate_events(&self, event_id: Uuid) -> Result<Vec<EventPlace>, ReadError> {
         let shared = &self.shared;
-        let mut places = Vec::new();
-        for bucket_id in 0..shared.database.bucket_count() {
-            let found = match shared.locate_here(bucket_id, event_id, true).await {
-                Ok(found) => found,
-                Err(error) => {
-                    let question = Question::Places { bucket_id, event_id };
-                    let batch = shared.ask(PartitionId::new(bucket_id), question, error).await?;
-                    batch.events.into_iter().map(place_of).collect()
-                }
-            };
-            places.extend(found);
-            places.sort_by_key(|place: &EventPlace| place.partition_id);
-            places.dedup();
-        }
+        let in_bucket = |bucket_id| async move {
+            let here = shared.locate_here(bucket_id, event_id, true).await;
+            let Err(error) = here else { return here };
+            let question = Question::Places { bucket_id, event_id };
+            let batch = shared.ask(PartitionId::new(bucket_id), question, error).await?;
+            Ok(batch.events.into_iter().map(place_of).collect())
+        };
+        let found = try_join_all((0..shared.database.bucket_count()).map(in_bucket)).await?;
+        let mut places: Vec<EventPlace> = found.into_iter().flatten().collect();
+        places.sort_by_key(|place| place.partition_id);
+        places.dedup();
         Ok(places)
     }
 }

@@ -1,15 +1,75 @@
-//! Polls other nodes for the watermarks of partitions that are not served locally, to wake local subscribers.
+//! Learns the watermarks of buckets that are not served locally, to wake local subscribers and blocked reads.
+//!
+//! A node polls a bucket only while such a reader exists, so an append costs no message to the other nodes.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use sierradb::PartitionId;
-use sierradb_io::site;
+use sierradb_io::{NodeId, mutant, site};
+use tokio::sync::Notify;
 
+use super::demand::{Demand, DemandGuard};
 use crate::limits::{CALL_TIMEOUT, LEADER_WAIT, WATCH_TIMEOUT};
 use crate::message::rpc::Content;
-use crate::node::Shared;
+use crate::node::{Node, Shared};
 use crate::replication::handle::{ReplicaHandle, Status};
 use crate::rpc::calls::CallId;
+
+/// The first protocol version in which a `Watch` without known watermarks is answered at once.
+const IMMEDIATE_SINCE_PROTOCOL: u32 = 2;
+
+/// The polling state of one bucket.
+#[derive(Default)]
+pub(crate) struct Watched {
+    demand: Arc<Demand>,
+    /// Whether polling has been paused, and no poll has ended since.
+    is_stale: AtomicBool,
+    refreshed: Notify,
+}
+
+impl Watched {
+    fn mark_current(&self) {
+        if self.is_stale.swap(false, Ordering::AcqRel) {
+            self.refreshed.notify_waiters();
+        }
+    }
+}
+
+/// Keeps the watermarks of some buckets current until it is dropped.
+pub struct BucketWatch<'a>(Vec<(&'a Watched, DemandGuard)>);
+
+impl BucketWatch<'_> {
+    /// Returns whether the first poll of each remote bucket has ended, with or without success.
+    pub fn has_begun(&self) -> bool {
+        self.0.iter().all(|(watched, _)| !watched.is_stale.load(Ordering::Acquire))
+    }
+
+    /// Waits until [`Self::has_begun`] holds.
+    pub async fn begun(&self) {
+        for (watched, _) in &self.0 {
+            let refreshed = watched.refreshed.notified();
+            if watched.is_stale.load(Ordering::Acquire) {
+                refreshed.await;
+            }
+        }
+    }
+}
+
+impl Node {
+    /// Makes the local database learn of new events in `partitions`, even if other nodes hold them.
+    pub fn watch(&self, partitions: impl Iterator<Item = PartitionId>) -> BucketWatch<'_> {
+        let Shared { io, database, watched, .. } = &*self.shared;
+        let mut buckets: BTreeSet<u16> =
+            partitions.map(|it| it.get() % database.bucket_count()).collect();
+        if buckets.len() > 1 && mutant!(io, last_bucket_unwatched) {
+            buckets.pop_last();
+        }
+        let buckets = buckets.into_iter().filter_map(|it| watched.get(usize::from(it)));
+        BucketWatch(buckets.map(|it| (it, it.demand.add())).collect())
+    }
+}
 
 impl Shared {
     /// Returns the partitions of a bucket, in ascending order.
@@ -23,49 +83,73 @@ impl Shared {
         self.partitions(bucket_id).map(|partition| feed.watermark(partition)).collect()
     }
 
-    /// Polls the voters of a bucket for its watermarks until the future is dropped.
-    async fn follow(&self, bucket_id: u16) {
-        loop {
-            if let Some(leader) = self.ask_who_leads(bucket_id).await {
-                self.replicas.hint(bucket_id, leader);
+    /// Polls the leader of a bucket while a reader wants that, until the future is dropped. If the leader is unknown or
+    /// fails, the voters take turns.
+    async fn follow(&self, bucket_id: u16, watched: &Watched) {
+        let mut has_failed = false;
+        for turn in 0_usize.. {
+            if !watched.demand.exists() {
+                watched.is_stale.store(true, Ordering::Release);
+                watched.demand.wait().await;
             }
-            for node in self.replicas.others(bucket_id) {
-                let known = self.watermarks(bucket_id);
-                let asked = self.calls.ask(node, Content::Watch { bucket_id, known });
-                let Ok(told) = asked else { continue };
-                let told = self.io.timeout(CALL_TIMEOUT, told).await;
-                let Some(Ok(Content::Watermarks(marks))) = told else { continue };
-                for (partition, next_sequence) in self.partitions(bucket_id).zip(marks) {
-                    self.database.note_watermark(partition, next_sequence);
-                }
-                // Ask the next node too, since this one may be partitioned from the leader.
+            let leader = self.replicas.reachable_leader(bucket_id, |node| self.is_up(node));
+            let leader = leader.map(|(node, _)| node).filter(|it| *it != self.id() && !has_failed);
+            let voters = self.replicas.others(bucket_id);
+            let node = leader.or_else(|| voters.get(turn % voters.len().max(1)).copied());
+            let term = self.replicas.leader(bucket_id).map_or(0, |(_, term)| term);
+            let is_first = watched.is_stale.load(Ordering::Acquire);
+            let marks = tokio::select! {
+                biased; // prefer a reply that has already arrived
+                marks = async { self.poll(node?, bucket_id, is_first).await } => marks,
+                () = self.led_anew(bucket_id, term) => continue,
+            };
+            has_failed = marks.is_none();
+            for (partition, next_sequence) in
+                self.partitions(bucket_id).zip(marks.unwrap_or_default())
+            {
+                self.database.note_watermark(partition, next_sequence);
             }
-            // Avoid a busy loop when no node can be asked.
-            let is_alone = self.replicas.others(bucket_id).is_empty();
-            self.io.sleep(if is_alone { LEADER_WAIT } else { LEADER_WAIT / 10 }).await;
+            watched.mark_current();
+            if has_failed {
+                self.io.sleep(if voters.is_empty() { LEADER_WAIT } else { LEADER_WAIT / 10 }).await;
+            }
+        }
+    }
+
+    async fn poll(&self, node: NodeId, bucket_id: u16, is_first: bool) -> Option<Vec<u64>> {
+        let known = match is_first && self.protocol_of(node) >= IMMEDIATE_SINCE_PROTOCOL {
+            true => Vec::new(),
+            false => self.watermarks(bucket_id),
+        };
+        let asked = self.calls.ask(node, Content::Watch { bucket_id, known }).ok()?;
+        match self.io.timeout(CALL_TIMEOUT, asked).await?.ok()? {
+            Content::Watermarks(marks) if !marks.is_empty() => Some(marks),
+            _ => None,
         }
     }
 
     /// Polls other nodes for a bucket's watermarks whenever the local replica is missing, suspended or lagging. Never
     /// returns.
     pub(crate) async fn follow_when_needed(self: Arc<Self>, bucket_id: u16) {
+        let Some(watched) = self.watched.get(usize::from(bucket_id)) else { return };
         loop {
             let handle = tokio::select! {
                 biased; // do not poll other nodes if there is a local replica
                 handle = self.replicas.added(bucket_id) => handle,
-                () = self.follow(bucket_id) => continue,
+                () = self.follow(bucket_id, watched) => continue,
             };
-            handle.retired.run_until_cancelled(self.follow_while_behind(&handle)).await;
+            handle.retired.run_until_cancelled(self.follow_while_behind(&handle, watched)).await;
             drop(handle);
             if self.dismissed.is_cancelled() {
-                return self.follow(bucket_id).await;
+                return self.follow(bucket_id, watched).await;
             }
         }
     }
 
-    async fn follow_while_behind(&self, handle: &ReplicaHandle) {
+    async fn follow_while_behind(&self, handle: &ReplicaHandle, watched: &Watched) {
         let keeps_up = |status: &Status| status.serves() && !status.is_behind;
         loop {
+            watched.mark_current();
             handle.until(|status| !keeps_up(status)).await;
             if handle.status().is_behind {
                 self.io.mark(site!("replica.behind"));
@@ -73,13 +157,14 @@ impl Shared {
             tokio::select! {
                 biased; // stop polling as soon as the replica has caught up
                 () = handle.until(keeps_up) => {}
-                () = self.follow(handle.log.bucket_id()) => {}
+                () = self.follow(handle.log.bucket_id(), watched) => {}
             }
         }
     }
 }
 
-/// Handles a `Watch` request. Replies once a watermark exceeds `known`, or after `WATCH_TIMEOUT`.
+/// Handles a `Watch` request. Replies once a watermark exceeds `known`, after `WATCH_TIMEOUT`, or at once if
+/// `known` is empty.
 pub(crate) fn answer(shared: &Arc<Shared>, id: CallId, bucket_id: u16, known: Vec<u64>) {
     let node = Arc::clone(shared);
     let body = async move {
@@ -90,7 +175,7 @@ pub(crate) fn answer(shared: &Arc<Shared>, id: CallId, bucket_id: u16, known: Ve
         }
         let feed = shared.database.watch_all();
         let is_above = || shared.watermarks(bucket_id).iter().zip(&known).any(|(now, it)| now > it);
-        let above = feed.until(|_| is_above());
+        let above = feed.until(|_| known.is_empty() || is_above());
         if shared.io.timeout(WATCH_TIMEOUT, above).await.is_none() {
             tracing::trace!(bucket_id, "no new events for a watching node");
         }

@@ -76,7 +76,7 @@ impl Shared {
         let peers: Vec<_> = self.greetings().keys().copied().collect();
         for peer in peers.into_iter().filter(|peer| self.protocol_of(*peer) >= 1) {
             let call = RepairCall::Blocked { bucket_id, reason: reason.clone() };
-            self.calls.answer(CallId { peer, number: 0 }, Content::Repair(call));
+            self.calls.notify(CallId { peer, number: 0 }, Content::Repair(call));
         }
         self.note_blockage(bucket_id, reason);
     }

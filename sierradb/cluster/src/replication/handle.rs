@@ -11,6 +11,7 @@ use tokio::sync::{Notify, oneshot};
 use crate::knobs::MAX_INBOX_MESSAGES;
 use crate::limits::{DEFAULT_COPY_BYTES_PER_SECOND, FORSAKEN_TICKS};
 use crate::read::committed::Reader;
+use crate::read::local::Freshness;
 use crate::repair::log_recovery::OpenEntries;
 use crate::replica::{Leadership, Message, Progress, Proposal};
 use crate::replication::leader_check::{Checked, Verification};
@@ -34,6 +35,7 @@ pub(crate) struct ReplicaHandle {
     copied_bytes: AtomicU64,
     /// Ticks since the replica last applied an entry.
     idle_ticks: AtomicU32,
+    pub(crate) freshness: Freshness,
     inbox: Mutex<Inbox>,
     /// Notified when the inbox has new content.
     pub(crate) came: Notify,
@@ -117,6 +119,7 @@ impl ReplicaHandle {
             copy_bytes_per_second: AtomicU64::new(DEFAULT_COPY_BYTES_PER_SECOND),
             copied_bytes: AtomicU64::new(0),
             idle_ticks: AtomicU32::new(0),
+            freshness: Freshness::default(),
             inbox: Mutex::default(),
             came: Notify::new(),
             status: Mutex::default(),

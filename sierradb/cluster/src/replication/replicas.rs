@@ -7,7 +7,7 @@ use sierradb::replica::Membership;
 use sierradb_io::NodeId;
 use tokio::sync::Notify;
 
-use crate::membership::ids::{has_part, is_removed, node_of};
+use crate::membership::ids::{is_removed, node_of};
 use crate::replication::handle::ReplicaHandle;
 
 /// The buckets of a cluster as one of its nodes sees them.
@@ -31,6 +31,8 @@ struct Slot {
     claims: Mutex<BTreeMap<NodeId, u64>>,
     /// Notified when a local replica is added.
     added: Notify,
+    /// Notified when the hint of the bucket changes.
+    hinted: Notify,
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -45,6 +47,7 @@ impl Replicas {
             known: Mutex::new(it),
             claims: Mutex::default(),
             added: Notify::new(),
+            hinted: Notify::new(),
         };
         Self { own, buckets: known.map(slot).collect(), hints: Mutex::default() }
     }
@@ -119,20 +122,27 @@ impl Replicas {
         own.filter(|own| own.index >= known.index).unwrap_or_else(|| known.clone())
     }
 
-    /// Whether no membership change is known, and this node still holds all of its initial replicas.
-    pub(crate) fn are_as_at_first(&self) -> bool {
-        (0..).zip(&self.buckets).all(|(bucket_id, slot)| {
-            let is_held = self.handle(bucket_id).is_some_and(|handle| handle.id != 0);
-            let known = lock(&slot.known);
-            known.number == 0 && is_held == has_part(self.own, &known)
-        })
-    }
-
     /// Records a recently seen leader and its term, unless a higher term is known.
     pub(crate) fn hint(&self, bucket_id: u16, leader: (NodeId, u64)) {
         let mut hints = lock(&self.hints);
-        let known = hints.entry(bucket_id).or_insert(leader);
-        *known = if known.1 <= leader.1 { leader } else { *known };
+        if let Some(slot) = self.slot(bucket_id)
+            && hints.get(&bucket_id).is_none_or(|known| known.1 <= leader.1 && *known != leader)
+        {
+            hints.insert(bucket_id, leader);
+            slot.hinted.notify_waiters();
+        }
+    }
+
+    /// Waits until another node names a leader of the bucket in a term after `term`.
+    pub(crate) async fn hinted_after(&self, bucket_id: u16, term: u64) {
+        let Some(slot) = self.slot(bucket_id) else { return std::future::pending().await };
+        loop {
+            let hinted = slot.hinted.notified();
+            if self.leader(bucket_id).is_some_and(|(_, known)| known > term) {
+                return;
+            }
+            hinted.await;
+        }
     }
 
     /// Returns the leader of a bucket and its term, as far as this node knows.

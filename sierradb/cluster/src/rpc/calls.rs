@@ -1,13 +1,17 @@
 //! Sends requests to other nodes, and matches replies to their callers.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use bytes::Bytes;
 use futures_util::future::Either;
 use sierradb::Database;
-use sierradb_io::{Class, ClusterLink, Fut, Io, LinkEpoch, NodeId, SendError, mutant};
-use tokio::sync::{Notify, oneshot};
+use sierradb_io::{Class, ClusterLink, Fut, Io, LinkEpoch, NodeId, SendError, TaskName, mutant};
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, oneshot};
 
+use crate::knobs::OPEN_READS_PER_PEER;
+use crate::limits::{CALL_TIMEOUT, WAITING_REPLIES_BYTES, WAITING_REPLY_OVERHEAD_BYTES};
 use crate::message::rpc::{Content, Envelope};
 use crate::node::Shared;
 
@@ -24,12 +28,16 @@ pub(crate) struct CallId {
 
 /// Tracks a node's outgoing requests and the order of incoming ones.
 pub(crate) struct Calls {
+    io: Io,
     link: Arc<dyn ClusterLink>,
     /// The local database. Outgoing messages carry its order clock (the clock that orders events across buckets).
     database: Database,
     state: Mutex<CallTable>,
     /// Notified when an in-flight append batch has been answered.
     worked: Notify,
+    /// The memory that is left for replies that wait for their links, with one permit per byte.
+    reply_memory: Arc<Semaphore>,
+    dropped_replies: Arc<AtomicU64>,
 }
 
 #[derive(Default)]
@@ -45,6 +53,8 @@ struct CallTable {
     /// The append batches in flight on this leader, as peer, bucket and arrival number.
     in_work: BTreeSet<Work>,
     last_work: u64,
+    /// The permits for reads in flight to each peer.
+    reads: BTreeMap<NodeId, Arc<Semaphore>>,
 }
 
 type Work = (NodeId, u16, u64);
@@ -71,7 +81,15 @@ impl Calls {
             false => io.entropy().stream("calls", 0).next_u64() / 2,
         };
         let state = Mutex::new(CallTable { last_number, ..CallTable::default() });
-        Self { link, database, state, worked: Notify::new() }
+        Self {
+            io: io.clone(),
+            link,
+            database,
+            state,
+            worked: Notify::new(),
+            reply_memory: Arc::new(Semaphore::new(WAITING_REPLIES_BYTES)),
+            dropped_replies: Arc::default(),
+        }
     }
 
     fn lock(&self) -> MutexGuard<'_, CallTable> {
@@ -107,12 +125,7 @@ impl Calls {
         let mut state = self.lock();
         state.last_number += 1;
         let number = state.last_number;
-        let envelope = Envelope { number, content };
-        self.link.try_send(
-            peer,
-            Class::Rpc,
-            envelope.encode_with_clock(self.database.order_clock_ns()),
-        )?;
+        self.link.try_send(peer, Class::Rpc, self.encode(number, content))?;
         let (tell, told) = oneshot::channel();
         if state.waiting.len() >= state.sweep_at {
             state.waiting.retain(|_, (_, waiting)| !waiting.is_closed());
@@ -122,16 +135,61 @@ impl Calls {
         Ok((number, told))
     }
 
-    /// Replies to request `number` of `peer`. If sending fails, the peer will retry.
+    fn encode(&self, number: u64, content: Content) -> Bytes {
+        Envelope { number, content }.encode_with_clock(self.database.order_clock_ns())
+    }
+
+    /// Waits until another read may be sent to `peer`. Returns `None` if that takes longer than a request may.
+    pub(crate) async fn read_permit(&self, peer: NodeId) -> Option<OwnedSemaphorePermit> {
+        let new = || Arc::new(Semaphore::new(OPEN_READS_PER_PEER.get()));
+        let permits = Arc::clone(self.lock().reads.entry(peer).or_insert_with(new));
+        self.io.timeout(CALL_TIMEOUT, permits.acquire_owned()).await?.ok()
+    }
+
+    /// Sends a message that needs no reply. It is lost if the link has no room.
+    pub(crate) fn notify(&self, id: CallId, content: Content) {
+        self.link
+            .try_send(id.peer, Class::Rpc, self.encode(id.number, content))
+            .unwrap_or_default();
+    }
+
+    /// Replies to a request. If the link has no room, the reply waits for as long as its caller does.
     pub(crate) fn answer(&self, id: CallId, content: Content) {
-        let envelope = Envelope { number: id.number, content };
-        if let Err(error) = self.link.try_send(
-            id.peer,
-            Class::Rpc,
-            envelope.encode_with_clock(self.database.order_clock_ns()),
-        ) {
-            tracing::debug!(node = id.peer.0.saturating_sub(1), %error, "failed to send a reply");
+        let frame = self.encode(id.number, content);
+        match self.link.try_send(id.peer, Class::Rpc, frame.clone()) {
+            Ok(()) => {}
+            Err(SendError::Full) => self.send_later(id.peer, frame),
+            Err(error) => {
+                tracing::debug!(node = id.peer.0.saturating_sub(1), %error, "failed to send a reply");
+            }
         }
+    }
+
+    fn send_later(&self, peer: NodeId, frame: Bytes) {
+        let size_bytes =
+            u32::try_from(frame.len() + WAITING_REPLY_OVERHEAD_BYTES).unwrap_or(u32::MAX);
+        let Ok(memory) = Arc::clone(&self.reply_memory).try_acquire_many_owned(size_bytes) else {
+            self.dropped_replies.fetch_add(1, Ordering::Relaxed);
+            return;
+        };
+        let (io, link, dropped) =
+            (self.io.clone(), Arc::clone(&self.link), Arc::clone(&self.dropped_replies));
+        let send = async move {
+            while matches!(link.try_send(peer, Class::Rpc, frame.clone()), Err(SendError::Full)) {
+                link.ready(peer, Class::Rpc).await;
+            }
+            drop(memory);
+        };
+        let task = async move {
+            if io.timeout(CALL_TIMEOUT, send).await.is_none() {
+                dropped.fetch_add(1, Ordering::Relaxed);
+            }
+        };
+        self.io.spawner().spawn(TaskName { role: "reply", key: peer.0.into() }, Box::pin(task));
+    }
+
+    pub(crate) fn dropped_replies(&self) -> u64 {
+        self.dropped_replies.load(Ordering::Relaxed)
     }
 
     /// Delivers a reply to the caller that is waiting for it.
@@ -200,7 +258,6 @@ impl Calls {
 mod tests {
     use std::path::Path;
 
-    use bytes::Bytes;
     use sierradb::DatabaseOptions;
     use sierradb_io::LinkEvent;
 

@@ -93,7 +93,7 @@ pub(super) const QUIT: Spec = Spec {
 pub(super) const READONLY: Spec = Spec {
     name: "READONLY",
     group: "cluster",
-    summary: "Not supported: every node serves every partition.",
+    summary: "Lets reads on this connection use a local replica that is up to a second behind.",
     parse: |_| Ok(Command::ReadOnly),
     ..BASE
 };
@@ -101,7 +101,7 @@ pub(super) const READONLY: Spec = Spec {
 pub(super) const READWRITE: Spec = Spec {
     name: "READWRITE",
     group: "cluster",
-    summary: "Not supported: every node serves every partition.",
+    summary: "Makes reads on this connection linearizable again.",
     parse: |_| Ok(Command::ReadWrite),
     ..BASE
 };

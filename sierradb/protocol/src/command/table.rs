@@ -267,9 +267,9 @@ commands! {
     PUnsubscribe(Vec<Bytes>) = pubsub::PUNSUBSCRIBE;
     /// Close the connection after replying.
     Quit = redis::QUIT;
-    /// Redis Cluster's `READONLY`. The server rejects it.
+    /// Allow reads that are up to a second behind.
     ReadOnly = redis::READONLY;
-    /// Redis Cluster's `READWRITE`. The server rejects it.
+    /// Make reads linearizable again.
     ReadWrite = redis::READWRITE;
     /// Reset the connection to its initial state.
     Reset = redis::RESET;

@@ -16,11 +16,11 @@ use crate::base::limits::{
 #[derive(Debug)]
 pub(crate) struct Filters(Arc<Semaphore>);
 
-/// A search, with the memory reservation for its filter. Dropping it releases the reservation.
-#[derive(Debug)]
+/// A search, with the memory reservation for its filter. Dropping the last clone releases the reservation.
+#[derive(Debug, Clone)]
 pub(crate) struct HeldSearch {
-    search: Search,
-    _memory: Option<OwnedSemaphorePermit>,
+    search: Arc<Search>,
+    _memory: Option<Arc<OwnedSemaphorePermit>>,
 }
 
 impl Default for Filters {
@@ -42,14 +42,17 @@ impl Filters {
             memory.map_err(|_| Refusal::FiltersInUse { limit_bytes: LARGE_FILTERS_MAX_BYTES })
         };
         let memory = (size_bytes > SMALL_FILTER_MAX_BYTES).then(acquire).transpose()?;
-        Ok(HeldSearch { search: Search::new(filter.detached()), _memory: memory })
+        Ok(HeldSearch {
+            search: Arc::new(Search::new(filter.detached())),
+            _memory: memory.map(Arc::new),
+        })
     }
 }
 
 impl HeldSearch {
     /// Restricts the search to one partition key. See [`Search::with_key`].
     pub(crate) fn with_key(self, key: Key) -> Self {
-        Self { search: self.search.with_key(key), ..self }
+        Self { search: Arc::new(Arc::unwrap_or_clone(self.search).with_key(key)), ..self }
     }
 }
 

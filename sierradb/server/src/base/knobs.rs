@@ -96,8 +96,21 @@ sierradb_io::knobs! {
     /// Events that `ESTREAMS` reads between checks of its limits.
     LIST_BATCH_EVENTS: usize = 4_096, least 32;
 
-    /// The number of partitions from which `EALL ORDERED` fetches events concurrently.
-    ORDERED_READS_AT_ONCE: usize = 8, least 2;
+    /// The number of local streams or partitions that one request reads concurrently.
+    LOCAL_READS_AT_ONCE: usize = 8, least 2;
+
+    /// The number of streams or partitions for which one request waits for other nodes concurrently.
+    REMOTE_READS_AT_ONCE: usize = 1_024, least 4;
+
+    /// The number of remote streams or partitions that a subscription or an unordered read fetches before their turn.
+    PREFETCH_READS: usize = 8, least 1;
+
+    /// The most events in one such read.
+    PREFETCH_EVENTS: usize = 1_024, least 8;
+
+    /// An ordered read fetches this many events more from a remote partition than it expects to need, because a second
+    /// read would delay the whole page.
+    ORDERED_SPARE_EVENTS: usize = 12, least 0;
 
     /// The number of events that `EALL ORDERED` encodes between checks of whether to yield to other tasks.
     ORDERED_ENCODED_EVENTS: usize = 128, least 1;

@@ -462,6 +462,12 @@ pub(crate) const GROUP_SAVE_INTERVAL: Duration = Duration::from_secs(5);
 /// is still the leader afterwards.
 pub(crate) const GROUP_TRANSFER_PAUSE: Duration = Duration::from_secs(2);
 
+/// Once a node has offered a batch, `EGROUP READ` waits this long for each further leader to reply.
+pub(crate) const GROUP_OFFER_WAIT: Duration = Duration::from_millis(200);
+
+/// A prefetched batch is dropped if its turn has not come within this time.
+pub(crate) const PREFETCH_KEPT: Duration = Duration::from_secs(1);
+
 /// The pause before a request is sent again to a bucket without a leader.
 pub(crate) const GROUP_LEADER_WAIT: Duration = Duration::from_millis(20);
 

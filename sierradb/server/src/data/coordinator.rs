@@ -119,6 +119,13 @@ impl Coordinator {
         self.database.node().is_some_and(|node| node.id() != id).then_some(id)
     }
 
+    /// Returns the known leader of each bucket in a cluster.
+    pub(crate) fn leaders(&self) -> Vec<Destination> {
+        let Some(node) = self.database.node() else { return Vec::new() };
+        let leaders = (0..self.database.bucket_count()).filter_map(|it| node.leader(it));
+        leaders.map(|(leader, _)| self.destination(leader)).collect()
+    }
+
     /// Returns the other nodes that are connected.
     pub(crate) fn peers(&self) -> Vec<NodeId> {
         self.database.node().map(|node| node.connected_peers()).unwrap_or_default()

@@ -91,6 +91,11 @@ impl Store {
         self.node.as_ref()
     }
 
+    /// Returns whether reads of a partition run on another node.
+    pub(crate) fn is_remote(&self, partition: PartitionId) -> bool {
+        self.node.as_ref().is_some_and(|it| !it.serves(partition.get() % self.bucket_count()))
+    }
+
     /// Returns one reason for each bucket that refuses appends through this node. `stats` must come from this store.
     pub(crate) fn refusing(&self, stats: &Stats) -> Vec<String> {
         let Some(node) = &self.node else {
@@ -446,7 +451,11 @@ impl Store {
     pub(crate) async fn certain_end(&self, partition: PartitionId) -> Result<u64, ReadError> {
         let end = self.next_sequence(partition).await?;
         self.database.note_watermark(partition, end);
-        self.read_partition(partition, ReadRange::from(end, 1)).await.map(|_| end)
+        // In a cluster, the lookup itself fails after corruption.
+        if self.node.is_none() {
+            self.read_partition(partition, ReadRange::from(end, 1)).await?;
+        }
+        Ok(end)
     }
 
     /// Returns the error for a read that misses committed events, because the log was replaced or repaired meanwhile.

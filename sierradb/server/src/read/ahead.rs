@@ -59,10 +59,12 @@ async fn look_at(database: &Store, source: &Source) -> Result<Option<Ahead>, Rea
     let end = match (here, database.node()) {
         (Ok(end), _) if end >= next => return Ok(None),
         (end, None) => end?,
-        (_, Some(_)) => match &source.subject {
-            Subject::Stream(id) => after(database.stream_version(partition, id).await)?,
-            Subject::Partition => database.next_sequence(partition).await?,
-        },
+        // Even after `READONLY`, only the leader can tell that a position does not exist.
+        (_, Some(node)) => {
+            Store::from(node.without_local_reads())
+                .next_position(partition, &source.subject)
+                .await?
+        }
     };
     if end >= next {
         return Ok(None);

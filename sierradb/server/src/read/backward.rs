@@ -18,7 +18,7 @@ use super::page::Page;
 use super::plan::{ReadPlan, Reader, SearchTime, Start};
 use super::tail::Tail;
 use crate::base::errors;
-use crate::base::knobs::{ORDERED_READS_AT_ONCE, SUBSCRIPTION_BATCH_EVENTS};
+use crate::base::knobs::{LOCAL_READS_AT_ONCE, SUBSCRIPTION_BATCH_EVENTS};
 
 /// Returns the encoded page of the matches before `sources`.
 pub(super) async fn page(
@@ -122,7 +122,7 @@ async fn fill(
         } else {
             let each =
                 wanted.div_ceil(unread.len() + heads.len()).min(SUBSCRIPTION_BATCH_EVENTS.get());
-            changed.extend(unread.drain(..unread.len().min(ORDERED_READS_AT_ONCE.get())));
+            changed.extend(unread.drain(..unread.len().min(LOCAL_READS_AT_ONCE.get())));
             let before: u64 = changed.iter().map(|it| it.next()).sum();
             let steps: Vec<_> = changed.iter_mut().map(|it| it.step(each, share_bytes)).collect();
             try_join_all(steps).await?;

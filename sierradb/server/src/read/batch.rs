@@ -6,6 +6,7 @@ use sierradb::{
     Direction, EventBatch, EventRecord, Matches, ReadError, ReadRange, Search, Source, Sources,
     Subject, WatchAll,
 };
+use sierradb_cluster::BucketWatch;
 use sierradb_io::mutant;
 use sierradb_protocol::PartitionId;
 
@@ -125,7 +126,12 @@ pub(crate) async fn read_on(
     }
 }
 
-/// Waits until one of `sources` may have something to read.
+/// Makes this node learn of new events in `sources` for as long as the result is kept.
+pub(crate) fn watch<'a>(database: &'a Store, sources: &Sources) -> Option<BucketWatch<'a>> {
+    database.node().map(|node| node.watch(sources.iter().map(|it| it.partition)))
+}
+
+/// Waits until one of `sources` may have something to read. The caller must [`watch`] them.
 pub(crate) async fn wait_for_events(
     database: &Store,
     sources: &Sources,
@@ -145,6 +151,7 @@ pub(super) async fn wait_at_most(
     left: Duration,
 ) -> Result<bool, ReadError> {
     let feed = reader.database.local().watch_all();
+    let _watch = watch(&reader.database, sources);
     let news = wait_for_events(&reader.database, sources, &feed);
     tokio::select! {
         biased; // check for shutdown first, so that blocked clients get a reply

@@ -1,16 +1,16 @@
 //! Converts the start of `EALL` and `ESTREAMS` to a sequence in each partition, and rejects a cursor or position that is
 //! not valid for this database.
 
-use futures_util::{StreamExt, TryStreamExt, stream};
+use futures_util::TryStreamExt;
 use sierradb::{ReadError, Source, Sources, Subject};
 use sierradb_io::mutant;
 use sierradb_protocol::command::AllStart;
 use sierradb_protocol::{Cursor, CursorFault, PartitionId, Position, Refusal};
 
 use super::ahead::{self, Ahead};
+use super::concurrent::{look_up, read_each};
 use super::plan::Reader;
 use crate::base::errors;
-use crate::base::knobs::ORDERED_READS_AT_ONCE;
 use crate::data::positions::{boundary, position_at};
 
 /// Returns one read source per partition, each starting at the sequence that `cursor` stores for that partition.
@@ -33,7 +33,11 @@ pub(super) async fn sources_at(reader: &Reader, cursor: &Cursor) -> Result<Sourc
 
 /// Returns one read source per partition, each starting at the partition's end.
 pub(super) async fn sources_at_ends(reader: &Reader) -> Result<Sources, Refusal> {
-    sources_by(reader, |partition| reader.database.certain_end(partition)).await
+    let store = &reader.database;
+    let lookups = (0..store.partition_count()).map(PartitionId::new).map(|partition| async move {
+        Ok(Source::new(partition, Subject::Partition, store.certain_end(partition).await?))
+    });
+    look_up(store, lookups).await.map(Sources::new).map_err(errors::of_read)
 }
 
 /// Returns one read source per partition, such that together they divide the order of all events at `start`.
@@ -51,15 +55,19 @@ pub(super) async fn sources_in_order(
         AllStart::Position(position) if is_reversed => it < position,
         AllStart::Position(position) => it <= position,
     };
-    let sources = sources_by(reader, |partition| async move {
-        let end = match end_of(partition) {
+    let ends = (0..store.partition_count()).map(PartitionId::new).map(|it| (it, end_of(it)));
+    let sources = read_each(store, ends.collect(), |(partition, end)| async move {
+        let end = match end {
             u64::MAX => store.certain_end(partition).await?,
             end => end,
         };
-        boundary(store, partition, end, is_early).await
+        let next = boundary(store, partition, end, is_early).await?;
+        Ok::<_, ReadError>(Source::new(partition, Subject::Partition, next))
     });
     // Corruption can hide the newest events, so its error takes precedence over the refusal.
-    let sources = sources.await?;
+    let mut sources: Vec<Source> = sources.try_collect().await.map_err(errors::of_read)?;
+    sources.sort_by_key(|it| it.partition);
+    let sources = Sources::new(sources);
     let AllStart::Position(position) = start else { return Ok(sources) };
     if position.time_ns > horizon.time_ns || position.sequence >= end_of(position.partition) {
         return Err(Refusal::PositionAhead { position });
@@ -72,21 +80,6 @@ pub(super) async fn sources_in_order(
         Some(stored) if stored != position => Err(Refusal::PositionAhead { position }),
         Some(_) | None => Ok(sources),
     }
-}
-
-async fn sources_by<F: Future<Output = Result<u64, ReadError>>>(
-    reader: &Reader,
-    start_of: impl Fn(PartitionId) -> F,
-) -> Result<Sources, Refusal> {
-    let partitions = || (0..reader.database.partition_count()).map(PartitionId::new);
-    let starts = stream::iter(partitions()).map(start_of).buffered(ORDERED_READS_AT_ONCE.get());
-    let starts: Vec<u64> = starts.try_collect().await.map_err(errors::of_read)?;
-    Ok(Sources::new(
-        partitions()
-            .zip(starts)
-            .map(|(it, next)| Source::new(it, Subject::Partition, next))
-            .collect(),
-    ))
 }
 
 /// Returns the positions of a cursor that was issued before this database was restored, and so has the previous

@@ -6,12 +6,13 @@
 //! then establishes a new horizon.
 
 use bytes::BytesMut;
-use futures_util::future::try_join_all;
-use futures_util::{FutureExt, StreamExt, stream};
+use futures_util::future::{join, try_join_all};
+use futures_util::{FutureExt, StreamExt};
 use sierradb::{Horizon, ReadError, ReadRange, Sources, TimedEvent};
 use sierradb_protocol::reply::PageHead;
 use sierradb_protocol::{Cursor, PartitionId, Refusal};
 
+use super::concurrent::read_each;
 use super::cursor::refuse_ahead;
 use super::merge::{Merge, Step};
 use super::meter::Meter;
@@ -20,7 +21,7 @@ use super::passed::Passed;
 use super::plan::{ReadPlan, Reader, SearchTime};
 use crate::base::blocking::time_left;
 use crate::base::errors;
-use crate::base::knobs::{ORDERED_ENCODED_EVENTS, ORDERED_READS_AT_ONCE};
+use crate::base::knobs::{ORDERED_ENCODED_EVENTS, ORDERED_SPARE_EVENTS};
 use crate::base::limits::ORDERED_RETRY_PAUSE;
 use crate::data::whole::search_whole;
 use crate::read::batch::{search_partition, wait_at_most};
@@ -83,14 +84,13 @@ impl Ordered<'_> {
 
     /// Establishes the first horizon, checks `sources` against it, and makes reads reflect all committed removals.
     pub(super) async fn begin(&self, sources: &Sources) -> Result<Horizon, Refusal> {
-        let (reader, horizon) = (self.reader, self.horizon().await?);
-        refuse_ahead(reader, sources).await?;
-        if reader.database.may_have_removals() {
-            let buckets = 0..reader.database.bucket_count();
-            try_join_all(buckets.map(|it| reader.database.learn_removals(it)))
-                .await
-                .map_err(errors::of_read)?;
-        }
+        let store = &self.reader.database;
+        let buckets = if store.may_have_removals() { store.bucket_count() } else { 0 };
+        let removals = try_join_all((0..buckets).map(|it| store.learn_removals(it)));
+        let (horizon, removals) = join(self.horizon(), removals).await;
+        let horizon = horizon?;
+        refuse_ahead(self.reader, sources).await?;
+        removals.map_err(errors::of_read)?;
         Ok(horizon)
     }
 
@@ -222,10 +222,14 @@ impl Ordered<'_> {
         }
         // Box each read future, because it is large and the `buffered` combinator would otherwise copy it several
         // times.
-        let read = |(partition, range)| {
+        let read = |(partition, mut range): (PartitionId, ReadRange)| {
+            // A read of a single event either ends the page, or fetches an event that is too large to buffer.
+            if range.max_events > 1 && self.reader.database.is_remote(partition) {
+                range.max_events += range.max_events / 2 + ORDERED_SPARE_EVENTS.get();
+            }
             Box::pin(self.read_one(partition, range)).map(move |read| (partition, range, read))
         };
-        let mut results = stream::iter(reads).map(read).buffered(ORDERED_READS_AT_ONCE.get());
+        let mut results = std::pin::pin!(read_each(&self.reader.database, reads, read));
         while let Some((partition, range, read)) = results.next().await {
             let Part { events, read_to, trimmed } = read?;
             // A read that makes no progress means that the bucket's log was replaced or repaired after the partition's

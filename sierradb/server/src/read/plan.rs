@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use sierradb::backup::Fork;
 use sierradb_io::{Io, Mono, Shutdown, site};
-use sierradb_net::Dialect;
+use sierradb_net::{Dialect, OutputBudget};
 use sierradb_protocol::Cursor;
 use sierradb_protocol::command::{AllStart, ReadSources};
 use uuid::Uuid;
@@ -16,6 +16,7 @@ use crate::base::metrics::Metrics;
 use crate::data::store::Store;
 
 /// The server state that read commands need.
+#[derive(Clone)]
 pub(crate) struct Reader {
     pub(crate) io: Io,
     pub(crate) database: Store,
@@ -24,6 +25,7 @@ pub(crate) struct Reader {
     pub(crate) fork: Option<Fork>,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) stopping: Shutdown,
+    pub(crate) output: OutputBudget,
     pub(crate) reply_max_bytes: usize,
 }
 

@@ -8,22 +8,26 @@
 //! [time](SearchTime) is used up, so its reply can be empty although more matches follow.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use bytes::BytesMut;
+use futures_util::StreamExt;
 use futures_util::future::{join, join_all};
-use sierradb::{EventRecord, Source, Sources};
+use sierradb::{EventRecord, Source, Sources, Subject};
 use sierradb_io::mutant;
 use sierradb_protocol::command::ReadSources;
 use sierradb_protocol::reply::PageHead;
 use sierradb_protocol::{Cursor, PartitionId, Refusal};
 
 use super::ahead::{self, Ahead};
-use super::batch::{find_on, find_whole, read_on, wait_at_most};
+use super::batch::{find_whole, read_on, wait_at_most};
+use super::concurrent::read_each;
 use super::cursor::{refuse_ahead, sources_at, sources_at_ends, sources_in_order};
 use super::meter::Meter;
 use super::ordered::Ordered;
 use super::page::Page;
 use super::plan::{ReadPlan, Reader, SearchTime, Start};
+use super::prefetch::Prefetcher;
 use super::{backward, starts};
 use crate::base::blocking::time_left;
 use crate::base::errors;
@@ -32,11 +36,11 @@ use crate::base::limits::AHEAD_WAIT_MS;
 
 /// Runs a read and returns its encoded reply, which is incomplete if `meter` has run short of memory.
 pub(crate) async fn run(
-    reader: &Reader,
+    reader: &Arc<Reader>,
     plan: &ReadPlan,
     meter: &mut Meter,
 ) -> Result<BytesMut, Refusal> {
-    let Reader { io, database, .. } = reader;
+    let Reader { io, database, .. } = &**reader;
     let sources = match &plan.start {
         Start::Sources(ReadSources::Streams(it)) => starts::streams(io, database, it).await?,
         Start::Sources(ReadSources::Partitions(it)) => starts::partitions(database, it).await?,
@@ -79,7 +83,7 @@ pub(crate) async fn run(
 
 /// An unordered read in progress.
 struct Pull<'a> {
-    reader: &'a Reader,
+    reader: &'a Arc<Reader>,
     plan: &'a ReadPlan,
     meter: &'a mut Meter,
     page: Page,
@@ -151,7 +155,9 @@ impl Pull<'_> {
         let mut events_left = usize::try_from(plan.count).unwrap_or(usize::MAX);
         // Allow at least one byte, so that the loop runs once and returns the first event whatever its size.
         let mut bytes_left = plan.max_bytes.max(1);
+        let mut prefetcher = Prefetcher::new(reader, plan.search.as_ref());
         while events_left > 0 && bytes_left > 0 {
+            prefetcher.start(sources, events_left);
             let Some(source) = sources.next_behind(&end_of) else { return };
             let (end, events) =
                 (end_of(source.partition), events_left.min(SUBSCRIPTION_BATCH_EVENTS.get()));
@@ -159,7 +165,10 @@ impl Pull<'_> {
                 Some(search) => {
                     Box::pin(find_whole(reader, source, search, events, bytes_left)).await
                 }
-                None => find_on(reader, source, search, events, bytes_left).await,
+                None if prefetcher.has(source) => {
+                    prefetcher.read(source, events_left, bytes_left).await
+                }
+                None => prefetcher.read(source, events, bytes_left).await,
             };
             let batch = match batch {
                 Ok(batch) => batch,
@@ -260,16 +269,21 @@ async fn learn_ends(reader: &Reader, sources: &mut Sources) {
 /// Tries to read one more event from each source that appears fully read. If that fails, as it does after corruption,
 /// the source is marked as unreadable (cut).
 async fn look_for_cuts(reader: &Reader, sources: &mut Sources) {
-    let mut why = None;
-    let feed = reader.database.local().watch_all();
-    let has_ended = |source: &&mut Source| {
-        !source.is_cut() && !source.is_behind(feed.watermark(source.partition))
-    };
-    for source in sources.iter_mut().filter(has_ended) {
-        if let Err(error) = read_on(&reader.database, source, 1, 1).await {
-            source.cut();
-            why.get_or_insert(error);
+    let (store, feed) = (&reader.database, reader.database.local().watch_all());
+    let mut ended = Vec::new();
+    for (nth, source) in sources.iter().enumerate() {
+        // In a cluster, `learn_ends` has just checked the ends of the partitions.
+        let is_checked = store.node().is_some() && source.subject == Subject::Partition;
+        if !is_checked && !source.is_cut() && !source.is_behind(feed.watermark(source.partition)) {
+            ended.push((source.partition, (nth, source.clone())));
         }
     }
-    why.into_iter().for_each(|error| sources.note_error(error));
+    let probes = read_each(store, ended, |(_, (nth, source))| async move {
+        read_on(store, &source, 1, 1).await.err().map(|error| (nth, error))
+    });
+    let failed: BTreeMap<_, _> = probes.filter_map(std::future::ready).collect().await;
+    for (_, source) in sources.iter_mut().enumerate().filter(|(nth, _)| failed.contains_key(nth)) {
+        source.cut();
+    }
+    failed.into_values().for_each(|error| sources.note_error(error));
 }

@@ -35,7 +35,8 @@ impl Client<'_> {
             }
             Command::Auth(_) | Command::Select(_) | Command::Unwatch => simple("OK"),
             Command::Watch(_) => return reply.is_refusal(&Refusal::NoWatch),
-            Command::Cluster(_) | Command::ReadOnly | Command::ReadWrite => {
+            Command::ReadOnly | Command::ReadWrite => simple("OK"),
+            Command::Cluster(_) => {
                 return reply.is_refusal(&Refusal::NoClusterSupport);
             }
             Command::Role => {

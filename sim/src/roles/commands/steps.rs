@@ -155,6 +155,12 @@ impl Client<'_> {
             Ok(it)
                 if self.session.user.is_some()
                     && matches!(it.spec().name, "AUTH" | "HELLO" | "RESET") => {}
+            // This role expects linearizable reads. The role `service` checks the others.
+            Ok(AnyCommand::Base(Command::ReadOnly)) if self.session.user.is_some() => {}
+            Ok(AnyCommand::Base(Command::ReadOnly)) => {
+                self.push(draw, request);
+                self.push(draw, vec!["READWRITE".into()]);
+            }
             Ok(AnyCommand::Base(Command::Auth(auth))) if !is_valid(&auth) => {}
             Ok(AnyCommand::Base(Command::Reset)) => {
                 self.push(draw, request);

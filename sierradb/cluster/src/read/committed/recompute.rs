@@ -1,14 +1,16 @@
 //! Checks in simulation that no reader waits without a reason.
 
 use super::{Answered, Reads};
+use crate::knobs::READ_INDEX_REQUESTS;
 use crate::limits::READ_AGAIN_TICKS;
 use crate::replication::handle::Status;
 
 impl Reads {
     pub(crate) fn recompute(&self, status: &Status) {
-        if self.asking.is_empty() {
+        if self.asking.len() < READ_INDEX_REQUESTS.get() {
             assert_eq!(self.waiting.len(), 0, "recomputed readers without a request");
-        } else {
+        }
+        if !self.asking.is_empty() {
             let age = self.age_ticks;
             assert!(age < READ_AGAIN_TICKS, "recomputed read request: no retry for {age} ticks");
         }
@@ -19,7 +21,8 @@ impl Reads {
         }
         let lags = status.is_behind && !missing.is_empty();
         let answered = self.answered.iter().flat_map(|it| &it.readers);
-        for reader in answered.chain(&self.asking).chain(&self.waiting) {
+        let asking = self.asking.iter().flat_map(|(_, readers)| readers);
+        for reader in answered.chain(asking).chain(&self.waiting) {
             let must_leave = !status.serves() || (lags && reader.may_leave);
             assert!(!must_leave, "recomputed readers: one waits despite {status:?}");
         }

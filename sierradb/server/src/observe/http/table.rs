@@ -144,6 +144,11 @@ pub const METRICS: &[Metric] = &[
         "Requests for one stream, key or partition that reached a node which did not lead its bucket.",
         |it| one(it.server.metrics.forwarded.get()),
     ),
+    counter(
+        "sierradb_dropped_replies_total",
+        "Replies to other nodes that were dropped because their links stayed full.",
+        |it| one(it.server.database.node().map_or(0, |node| node.dropped_replies())),
+    ),
     gauge("sierradb_output_buffer_bytes", "Memory for output not yet read by clients.", |it| {
         one(it.server.output.used_bytes())
     }),

@@ -7,6 +7,7 @@ use sierradb_io::Mono;
 
 use crate::base::clients::Client;
 use crate::base::ids::Ids;
+use crate::read::plan::Reader;
 use crate::serve::session::state::SessionState;
 use crate::serve::shared::Shared;
 use crate::serve::subscription::registry::Subscriptions;
@@ -27,6 +28,11 @@ pub(crate) struct Caller<'a> {
 }
 
 impl Caller<'_> {
+    /// Returns the reader for the commands to which `READONLY` applies.
+    pub(crate) fn reader(&self) -> &Arc<Reader> {
+        self.state.local_reader.as_ref().unwrap_or(&self.shared.reader)
+    }
+
     /// Whether the connection's user may read a stream, and therefore may see its id.
     pub(crate) fn may_read(&self, stream_id: &[u8]) -> bool {
         self.state.user.as_ref().is_some_and(|user| user.may(Access::Read, stream_id))

@@ -203,9 +203,9 @@ fn run_base(caller: &mut Caller<'_>, command: Command, target: Target) -> Work {
         Command::Role => Work::Done(system::role()),
         Command::Module(ModuleQuery::List) => Work::Done(Reply::Tree(Value::Array(vec![]))),
         Command::Module(ModuleQuery::Help) => Work::Done(Reply::Help("MODULE")),
-        Command::Cluster(_) | Command::ReadOnly | Command::ReadWrite => {
-            Work::Done(Refusal::NoClusterSupport.into())
-        }
+        Command::Cluster(_) => Work::Done(Refusal::NoClusterSupport.into()),
+        Command::ReadOnly => Work::Done(system::read_only(caller)),
+        Command::ReadWrite => Work::Done(system::read_write(caller)),
     }
 }
 

@@ -228,6 +228,10 @@ impl Report<'_> {
         text.line("client_output_buffer_limit_disconnections", metrics.closed_slow.get());
         text.line("total_error_replies", errors);
         text.line("total_forwarded_requests", metrics.forwarded.get());
+        text.line(
+            "total_dropped_replies",
+            self.shared.database.node().map_or(0, |it| it.dropped_replies()),
+        );
     }
 
     fn replication(&self, text: &mut InfoText) {

@@ -14,7 +14,7 @@ const NANOS_PER_MILLI: u64 = 1_000_000;
 
 /// Runs `ESINFO`, which describes a stream from its first and last events.
 pub(crate) fn describe(caller: &Caller<'_>, partition: PartitionId, command: ESInfo) -> Work {
-    let database = caller.shared.database.clone();
+    let database = caller.reader().database.clone();
     answer(partition, async move {
         let stream_id = command.stream_id;
         let Some(last) = edge(&database, partition, &stream_id, Direction::Backward).await? else {
@@ -49,7 +49,7 @@ pub(crate) fn memory_usage(
     stream_id: StreamId,
     samples: Option<u64>,
 ) -> Work {
-    let database = caller.shared.database.clone();
+    let database = caller.reader().database.clone();
     answer(partition, async move {
         let Some(last) = database.stream_version(partition, &stream_id).await? else {
             return Ok(Value::Null);

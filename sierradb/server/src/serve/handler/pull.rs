@@ -114,7 +114,13 @@ fn plan(caller: &Caller<'_>, count: u64, bytes: Option<u64>, start: Start) -> Re
 }
 
 fn start(caller: &Caller<'_>, request: Request) -> Work {
-    let read = PendingRead { reader: Arc::clone(&caller.shared.reader), request };
+    let reader = match &request {
+        Request::Events(ReadPlan { start: Start::Cursor { is_ordered: true, .. }, .. }) => {
+            &caller.shared.reader
+        }
+        Request::Events(_) | Request::Streams(..) => caller.reader(),
+    };
+    let read = PendingRead { reader: Arc::clone(reader), request };
     Work::Read { future: Box::pin(measured(caller.shared.output.clone(), read)), partition: None }
 }
 

@@ -19,6 +19,7 @@ use crate::base::knobs::LONG_SCAN_EVENTS;
 use crate::data::positions::position_at;
 use crate::read::meter::Meter;
 use crate::read::page::encoded;
+use crate::read::plan::Reader;
 use crate::read::scan::{Scan, Source, from_cache};
 use crate::serve::handler::Caller;
 use crate::serve::handler::long::{LongRead, finish, measured};
@@ -30,6 +31,7 @@ use crate::services::users::{Access, User};
 pub(crate) fn event(caller: &Caller<'_>, command: EGet, with_position: bool) -> Work {
     let read = Find {
         shared: Arc::clone(caller.shared),
+        reader: Arc::clone(caller.reader()),
         client: Arc::clone(caller.client),
         user: caller.state.user.clone(),
         command,
@@ -43,6 +45,7 @@ pub(crate) fn event(caller: &Caller<'_>, command: EGet, with_position: bool) -> 
 /// A pending `EGET` request.
 struct Find {
     shared: Arc<Shared>,
+    reader: Arc<Reader>,
     client: Arc<Client>,
     user: Option<Arc<User>>,
     command: EGet,
@@ -54,7 +57,7 @@ impl Find {
     /// Returns an event that has the requested id and that the user may read. Events that the user may not read are
     /// treated as missing.
     async fn find(&self) -> Result<Option<EventRecord>, ReadError> {
-        let Shared { io, database, .. } = &*self.shared;
+        let Reader { io, database, .. } = &*self.reader;
         match (database.read_event(self.command.event_id).await?, &self.user) {
             (Some(event), Some(user))
                 if !user.may(Access::Read, &event.stream_id) && !mutant!(io, event_unjudged) =>
@@ -186,7 +189,7 @@ fn scan(
 ) -> Work {
     let partition = Some(source.partition());
     let scan = Scan {
-        database: caller.shared.database.clone(),
+        database: caller.reader().database.clone(),
 
         source,
         range,
@@ -214,7 +217,7 @@ impl LongRead for Scan {
 
 /// Runs `ESVER`, which returns the current version of a stream.
 pub(crate) fn version(caller: &Caller<'_>, partition: PartitionId, command: ESVer) -> Work {
-    let database = caller.shared.database.clone();
+    let database = caller.reader().database.clone();
     let read = async move {
         match database.stream_version(partition, &command.stream_id).await {
             Ok(version) => Reply::Position(version),
@@ -226,7 +229,7 @@ pub(crate) fn version(caller: &Caller<'_>, partition: PartitionId, command: ESVe
 
 /// Runs `EPSEQ`, which returns the last sequence of a partition.
 pub(crate) fn sequence(caller: &Caller<'_>, partition: PartitionId) -> Work {
-    let store = &caller.shared.database;
+    let store = &caller.reader().database;
     let reply = |sequence: Result<Option<u64>, ReadError>| match sequence {
         Ok(sequence) => Reply::Position(sequence),
         Err(error) => errors::of_read(error).into(),

@@ -1,5 +1,7 @@
 //! General connection and server commands, such as PING, AUTH, RESET and TIME.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use sierradb_io::mutant;
 use sierradb_net::Dialect;
@@ -9,6 +11,7 @@ use sierradb_protocol::{Refusal, Value};
 use uuid::Uuid;
 
 use crate::base::config::DEFAULT_USER;
+use crate::read::plan::Reader;
 use crate::serve::handler::{Caller, routing};
 use crate::serve::session::state::SessionState;
 use crate::serve::session::{Reply, Work};
@@ -145,6 +148,23 @@ pub(crate) fn reset(caller: &mut Caller<'_>) -> Reply {
         DEFAULT_USER.clone_into(&mut named.user);
     });
     Reply::Word("RESET")
+}
+
+/// Runs `READONLY`, after which reads may use this node's replicas without asking their leaders.
+pub(crate) fn read_only(caller: &mut Caller<'_>) -> Reply {
+    let reader = &caller.shared.reader;
+    caller.state.local_reader = reader.database.node().map(|node| {
+        Arc::new(Reader { database: node.with_local_reads().into(), ..Reader::clone(reader) })
+    });
+    Reply::OK
+}
+
+/// Runs `READWRITE`, which makes reads linearizable again.
+pub(crate) fn read_write(caller: &mut Caller<'_>) -> Reply {
+    if !mutant!(caller.shared.io, readwrite_ignored) {
+        caller.state.local_reader = None;
+    }
+    Reply::OK
 }
 
 /// Runs `QUIT`, which closes the connection after the reply.

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use sierradb_net::Dialect;
 
+use crate::read::plan::Reader;
 use crate::serve::session::multi::Multi;
 use crate::serve::shared::Shared;
 use crate::serve::subscription::registry::Subscriptions;
@@ -33,6 +34,8 @@ pub(crate) struct SessionState {
     pub(crate) replies: ReplyMode,
     /// The open `MULTI` transaction, if any.
     pub(crate) multi: Option<Box<Multi>>,
+    /// The reader for this connection after `READONLY` in a cluster.
+    pub(crate) local_reader: Option<Arc<Reader>>,
 }
 
 impl SessionState {
@@ -45,6 +48,7 @@ impl SessionState {
             user: shared.users.without_login(),
             replies: ReplyMode::On,
             multi: None,
+            local_reader: None,
         }
     }
 

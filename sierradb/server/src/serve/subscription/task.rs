@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use futures_util::future::Either;
-use sierradb::{ReadError, Search, Source, Sources};
+use sierradb::{ReadError, Source, Sources};
 use sierradb_cluster::limits::LEADER_WAIT;
 use sierradb_io::{mutant, mutant_flag, site};
 use sierradb_net::{Encoder, PushClosed};
@@ -17,9 +17,12 @@ use crate::base::clients::Client;
 use crate::base::errors;
 use crate::base::event::view;
 use crate::base::filters::HeldSearch;
+use crate::base::knobs::SUBSCRIPTION_BATCH_EVENTS;
 use crate::base::limits::{BROKEN_CHANNEL_PAUSE, EXPLAIN_TIMEOUT};
 use crate::read::ahead::{self, Ahead};
-use crate::read::batch::{SourceBatch, find_on, read_on, wait_for_events};
+use crate::read::batch::{SourceBatch, read_on, wait_for_events, watch};
+use crate::read::concurrent::look_up;
+use crate::read::prefetch::Prefetcher;
 use crate::serve::pubsub::Form;
 use crate::serve::shared::Shared;
 use crate::serve::subscription::handle::Subscription;
@@ -37,7 +40,7 @@ pub(crate) async fn follow(
     count: u64,
 ) {
     let position = Position::enter(&shared, &subscription, client, &sources);
-    follow_to_the_end(&shared, &subscription, sources, search.as_deref(), position, count).await;
+    follow_to_the_end(&shared, &subscription, sources, search.as_ref(), position, count).await;
     if subscription.form.channel().is_some() {
         shared.bridge.leave(subscription.id);
     }
@@ -47,7 +50,7 @@ async fn follow_to_the_end(
     shared: &Shared,
     subscription: &Subscription,
     mut sources: Sources,
-    search: Option<&Search>,
+    search: Option<&HeldSearch>,
     position: Option<Position<'_>>,
     count: u64,
 ) {
@@ -130,7 +133,7 @@ async fn run(
     shared: &Shared,
     subscription: &Subscription,
     sources: &mut Sources,
-    search: Option<&Search>,
+    search: Option<&HeldSearch>,
     position: Option<Position<'_>>,
     count: u64,
 ) -> Ended {
@@ -144,7 +147,7 @@ async fn deliver(
     shared: &Shared,
     subscription: &Subscription,
     sources: &mut Sources,
-    search: Option<&Search>,
+    search: Option<&HeldSearch>,
     position: Option<Position<'_>>,
     count: u64,
 ) -> Result<std::convert::Infallible, Ended> {
@@ -156,13 +159,28 @@ async fn deliver(
     sources.skips_overtaken = mutant_flag!(shared.io, handover_gap);
     let begun: Vec<u64> = sources.iter().map(|source| source.next).collect();
     let (mut is_caught_up, mut share) = (false, Share::Usual);
+    let watch = watch(&shared.database, sources);
+    let mut prefetcher = Prefetcher::new(&shared.reader, search);
     loop {
-        if !is_caught_up && !sources.is_behind(|partition| feed.watermark(partition)) {
+        // The ends of remote partitions are unknown until their watch has begun.
+        let starting = watch.as_ref().filter(|it| !is_caught_up && !it.has_begun());
+        if !is_caught_up
+            && starting.is_none()
+            && !sources.is_behind(|partition| feed.watermark(partition))
+        {
             is_caught_up = true;
             look_for_damage(shared, sources, &begun).await?;
             tell_ahead(shared, subscription, sources).await?;
         }
-        wait_for_events(&shared.database, sources, &feed).await?;
+        let events = wait_for_events(&shared.database, sources, &feed);
+        match starting {
+            None => events.await?,
+            Some(watch) => tokio::select! {
+                biased; // an unreachable bucket must not delay the others
+                found = events => found?,
+                () = watch.begun() => continue,
+            },
+        }
         while subscription.room() == 0 {
             shared.io.mark(site!("subscription.window_full"));
             subscription.acknowledged.notified().await;
@@ -170,22 +188,30 @@ async fn deliver(
         wait_for_room(shared, subscription).await?;
         share = share.wait(shared, subscription).await?;
         let _reader = subscription.lane.readers.acquire().await.map_err(|_closed| Ended::Unread)?;
+        if matches!(share, Share::Usual) {
+            prefetcher.start(sources, usize::try_from(subscription.room()).unwrap_or(usize::MAX));
+        }
         let Some(turn) = sources.next_turn(&feed) else {
             match sources.take_error() {
                 Some(error) => return Err(error.into()),
                 None => continue,
             }
         };
-        let batch =
-            match read(shared, subscription, turn.source(), search, share.batch(&shared.output))
-                .await
-            {
-                Ok(batch) => batch,
-                Err(error) => {
-                    turn.failed(error); // deliver the other sources before reporting the error
-                    continue;
-                }
-            };
+        let batch = match read(
+            shared,
+            subscription,
+            turn.source(),
+            &mut prefetcher,
+            share.batch(&shared.output),
+        )
+        .await
+        {
+            Ok(batch) => batch,
+            Err(error) => {
+                turn.failed(error); // deliver the other sources before reporting the error
+                continue;
+            }
+        };
         let lease = match share.lease(shared, subscription, &batch.events) {
             Ok(lease) => lease,
             Err(later) => {
@@ -248,17 +274,18 @@ async fn look_for_damage(
     begun: &[u64],
 ) -> Result<(), ReadError> {
     let is_only = begun.len() == 1;
-    for (source, begun) in sources.iter().zip(begun) {
-        if is_only || source.next != *begun {
-            while let Err(error) = read_on(&shared.database, source, 1, 1).await {
-                if !matches!(error, ReadError::NoLeader { .. }) {
-                    return Err(error);
-                }
-                shared.io.sleep(LEADER_WAIT).await;
+    let moved =
+        sources.iter().zip(begun).filter(|(source, begun)| is_only || source.next != **begun);
+    let moved: Vec<Source> = moved.map(|(source, _)| source.clone()).collect();
+    let probes = moved.into_iter().map(|source| async move {
+        loop {
+            match read_on(&shared.database, &source, 1, 1).await {
+                Err(ReadError::NoLeader { .. }) => shared.io.sleep(LEADER_WAIT).await,
+                result => return result.map(drop),
             }
         }
-    }
-    Ok(())
+    });
+    look_up(&shared.database, probes).await.map(drop)
 }
 
 /// Sends an `ahead` frame that lists the streams or partitions whose requested start position is beyond their end. The
@@ -312,14 +339,16 @@ async fn read(
     shared: &Shared,
     subscription: &Subscription,
     source: &Source,
-    search: Option<&Search>,
+    prefetcher: &mut Prefetcher<'_>,
     (events, bytes): (usize, usize),
 ) -> Result<SourceBatch, ReadError> {
     loop {
         let room = usize::try_from(subscription.room()).unwrap_or(usize::MAX);
-        let events = room.min(events);
+        // A prefetched batch may be larger than usual, unless memory is short.
+        let takes_all = events == SUBSCRIPTION_BATCH_EVENTS.get() && prefetcher.has(source);
+        let events = if takes_all { room } else { room.min(events) };
         shared.turns.next().await;
-        match find_on(&shared.reader, source, search, events, bytes).await {
+        match prefetcher.read(source, events, bytes).await {
             Err(ReadError::NoLeader { .. }) => shared.io.sleep(LEADER_WAIT).await,
             other => return other,
         }

@@ -19,7 +19,9 @@ use super::message::{Fault, GroupId, Outcome, ParkedRow, PartitionRow, Peeked, R
 use super::{Groups, offer, serve};
 use crate::base::blocking::time_left;
 use crate::base::errors;
-use crate::base::limits::{GROUP_LEADER_WAIT, GROUP_TICK, PARKED_LISTED_MAX, SEARCH_TIME_MS};
+use crate::base::limits::{
+    GROUP_LEADER_WAIT, GROUP_OFFER_WAIT, GROUP_TICK, PARKED_LISTED_MAX, SEARCH_TIME_MS,
+};
 use crate::data::coordinator::{self, Destination, Failure, RetryPolicy};
 
 /// To avoid a busy loop, `EGROUP READ` sleeps briefly after this many attempts in which a bucket appeared to have
@@ -193,7 +195,8 @@ impl Route<'_> {
     }
 
     /// Asks all nodes which bucket may have a batch for the consumer. A bucket in which the consumer already has a
-    /// lease takes priority. So if `wait` is zero, any other bucket is picked only after all nodes have replied.
+    /// lease takes priority. So if `wait` is zero, any other bucket is picked only after all leaders have replied,
+    /// or a slow one has had its time.
     async fn offer(self, read: &GroupRead, wait: Duration) -> Result<Offer, Refusal> {
         let Self { service, group, .. } = self;
         let consumer = read.consumer.as_str();
@@ -212,8 +215,15 @@ impl Route<'_> {
         };
         let nodes = [None].into_iter().chain(service.coordinator.peers().into_iter().map(Some));
         let mut replies: FuturesUnordered<_> = nodes.map(peek).collect();
-        let (mut free, mut buckets, mut fault) = (Vec::new(), 0, None);
-        while let Some((node, peeked)) = replies.next().await {
+        let (mut free, mut buckets, mut fault) = (Vec::new(), 0_usize, None);
+        let mut leaders = service.coordinator.leaders();
+        while buckets < service.database.bucket_count().into() || !leaders.is_empty() {
+            let reply = match free.is_empty() {
+                true => replies.next().await,
+                false => service.io.timeout(GROUP_OFFER_WAIT, replies.next()).await.flatten(),
+            };
+            let Some((node, peeked)) = reply else { break };
+            leaders.retain(|leader| *leader != node);
             if let Some(bucket_id) = peeked.own.or(peeked.free.filter(|_| !wait.is_zero())) {
                 return Ok(Offer::Batch(node, bucket_id));
             }

@@ -33,7 +33,10 @@ impl Sandbox {
             self.record(pending, &Json::Null);
         }
         self.expect(id, "CLIENT REPLY ON", json!("OK")).await?;
-        for line in ["CLUSTER INFO", "READONLY", "READWRITE", "CLIENT KILL 127.0.0.1:1"] {
+        for line in ["READONLY", "READWRITE"] {
+            self.expect(id, line, json!("OK")).await?;
+        }
+        for line in ["CLUSTER INFO", "CLIENT KILL 127.0.0.1:1"] {
             self.expect_error(id, line, "ERR").await?;
         }
         self.expect(id, "AUTH mute any", json!("OK")).await?;

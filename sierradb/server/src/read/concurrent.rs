@@ -1,0 +1,36 @@
+//! Runs one read for each of many streams or partitions, so that their round trips to other nodes overlap.
+
+use futures_util::{Stream, StreamExt, TryStreamExt, stream};
+use sierradb::ReadError;
+use sierradb_protocol::PartitionId;
+
+use crate::base::knobs::{LOCAL_READS_AT_ONCE, REMOTE_READS_AT_ONCE};
+use crate::data::store::Store;
+
+/// Runs `lookups`, whose results are small, and returns the results in order or the first error.
+pub(crate) async fn look_up<T, F: Future<Output = Result<T, ReadError>>>(
+    store: &Store,
+    lookups: impl Iterator<Item = F>,
+) -> Result<Vec<T>, ReadError> {
+    // In a cluster, a lookup in a local replica waits for other nodes too.
+    let at_once = match store.node() {
+        Some(_) => REMOTE_READS_AT_ONCE.get(),
+        None => LOCAL_READS_AT_ONCE.get(),
+    };
+    stream::iter(lookups).buffered(at_once).try_collect().await
+}
+
+/// Runs `read` for each of `requests`, and yields the results in any order. Few local reads run at once, because each
+/// can load a large event.
+pub(super) fn read_each<T, F: Future>(
+    store: &Store,
+    requests: Vec<(PartitionId, T)>,
+    read: impl Fn((PartitionId, T)) -> F + Copy,
+) -> impl Stream<Item = F::Output> {
+    let (remote, local): (Vec<_>, Vec<_>) =
+        requests.into_iter().partition(|(partition, _)| store.is_remote(*partition));
+    stream::select(
+        stream::iter(remote).map(read).buffer_unordered(REMOTE_READS_AT_ONCE.get()),
+        stream::iter(local).map(read).buffered(LOCAL_READS_AT_ONCE.get()),
+    )
+}
