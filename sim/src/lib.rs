@@ -37,6 +37,7 @@ pub mod reader;
 pub mod repro;
 pub mod results;
 pub mod roles;
+pub mod scale;
 pub mod shrink;
 pub mod spec;
 pub mod swarm;

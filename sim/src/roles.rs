@@ -21,7 +21,7 @@ mod members;
 mod monitor;
 mod offline;
 mod order;
-mod reply;
+pub(crate) mod reply;
 mod scratch;
 mod seat;
 mod service;

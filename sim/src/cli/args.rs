@@ -7,7 +7,7 @@ use std::time::Duration;
 use clap::{Parser, Subcommand};
 use indicatif::{ProgressBar, ProgressStyle};
 
-use super::{bisect, mutants, replay, reproduce, run, trial, view};
+use super::{bisect, mutants, replay, reproduce, run, scale, trial, view};
 use crate::mutants::all;
 
 /// Runs SierraDB under simulated faults and checks that it keeps its promises.
@@ -55,6 +55,8 @@ enum Command {
     Mutants(mutants::MutantArgs),
     #[command(hide = true)]
     Trial(trial::TrialArgs),
+    /// Counts messages and round trips, and fails if they grow by more than half from 9 nodes to the largest cluster.
+    Scale(scale::ScaleArgs),
     /// Lists the promises, with their checkers, faults and lanes.
     Promises,
 }
@@ -79,6 +81,7 @@ impl Cli {
             Command::Reproduce(args) => reproduce::reproduce(&args),
             Command::Mutants(args) => mutants::run(&args),
             Command::Trial(args) => Ok(trial::run(&args)),
+            Command::Scale(args) => scale::run(args),
             Command::Promises => Ok(view::promises()),
         };
         result.unwrap_or_else(|wrong| {

@@ -8,6 +8,7 @@ mod mutants;
 mod replay;
 mod reproduce;
 mod run;
+mod scale;
 mod trial;
 mod view;
 

@@ -13,7 +13,7 @@ pub(super) fn bulk(bytes: impl AsRef<[u8]>) -> Value {
 }
 
 /// Returns the text of a string, or of an error without its code.
-pub(super) fn text(value: &Value) -> String {
+pub(crate) fn text(value: &Value) -> String {
     match value {
         Value::Simple(text) | Value::Error { text, .. } => text.clone(),
         Value::Bulk(bytes) => String::from_utf8_lossy(bytes).into_owned(),
@@ -22,18 +22,18 @@ pub(super) fn text(value: &Value) -> String {
 }
 
 /// Returns the items of an array.
-pub(super) fn items(value: &Value) -> &[Value] {
+pub(crate) fn items(value: &Value) -> &[Value] {
     if let Value::Array(items) = value { items } else { &[] }
 }
 
 /// Returns the value of a key in a RESP3 map.
-pub(super) fn field<'a>(map: &'a Value, key: &str) -> &'a Value {
+pub(crate) fn field<'a>(map: &'a Value, key: &str) -> &'a Value {
     let Value::Map(entries) = map else { return &Value::Null };
     entries.iter().find(|(own, _)| own.text() == Ok(key)).map_or(&Value::Null, |(_, value)| value)
 }
 
 /// Returns the integer value of a key in a RESP3 map.
-pub(super) fn number(map: &Value, key: &str) -> Option<usize> {
+pub(crate) fn number(map: &Value, key: &str) -> Option<usize> {
     field(map, key).number().ok()
 }
 

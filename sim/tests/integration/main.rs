@@ -15,6 +15,7 @@ mod recover;
 mod replica;
 mod reports;
 mod reproduce;
+mod scale;
 mod seeds;
 mod settings;
 mod small_disks;

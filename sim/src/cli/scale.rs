@@ -1,0 +1,40 @@
+//! `sim scale`: prints the messages and round trips of clusters of several sizes.
+
+use std::path::PathBuf;
+
+use super::args::watch::Stopwatch;
+use super::args::{Wrong, parse_seed, say};
+use crate::files;
+use crate::scale::Report;
+
+#[derive(Debug, clap::Args)]
+pub(super) struct ScaleArgs {
+    /// The numbers of nodes, separated by commas. Growth is judged only if they include 9.
+    #[arg(long, value_delimiter = ',', default_value = "3,9,24,48,99", value_parser = clap::value_parser!(u8).range(3..=99))]
+    nodes: Vec<u8>,
+    /// The seed of every cluster.
+    #[arg(long, default_value = "0", value_parser = parse_seed)]
+    seed: u64,
+    /// Also writes the figures to this file, for `cargo ci bench --simulated`.
+    #[arg(long, value_name = "FILE")]
+    out: Option<PathBuf>,
+}
+
+pub(super) fn run(args: ScaleArgs) -> Result<u8, Wrong> {
+    let (mut report, mut violations) = (Report::default(), Vec::new());
+    for nodes in args.nodes {
+        let watch = Stopwatch::start();
+        violations.extend(report.measure(args.seed, nodes).err());
+        say(&format!("simulated {nodes} nodes in {:.1?}", watch.elapsed()));
+    }
+    say(
+        "\nMessages per append are above the idle rate. Commands show round trips through the slowest node.\n",
+    );
+    say(&report.table());
+    violations.extend(report.violations());
+    violations.iter().for_each(|it| say(&format!("FAIL {it}")));
+    if let Some(path) = args.out {
+        files::write(&path, &report.json()).map_err(|source| Wrong::File { path, source })?;
+    }
+    Ok(u8::from(!violations.is_empty()))
+}

@@ -1,0 +1,109 @@
+//! Collects the figures of several cluster sizes, and judges their growth.
+
+use std::collections::BTreeMap;
+
+use serde_json::{Value, json};
+
+use super::cluster::Cluster;
+use super::{appends, commands};
+use crate::violation::{Checked, Violation};
+
+/// The size with which the largest cluster is compared. In smaller ones, most nodes hold most buckets.
+const BASE_NODES: u8 = 9;
+const GROWTH_MAX: f64 = 1.5;
+/// The one figure that may grow, because each node has a link to every other.
+const IDLE: &str = "idle messages per node and second";
+
+/// A number of messages or round trips.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Figure {
+    /// What was measured.
+    pub name: &'static str,
+    /// The number, or the reason why the command failed.
+    pub value: Result<f64, Violation>,
+}
+
+/// The figures for each number of nodes.
+#[derive(Debug, Default)]
+pub struct Report(BTreeMap<u8, Vec<Figure>>);
+
+impl Report {
+    /// Measures a cluster of this size.
+    ///
+    /// # Errors
+    /// Fails if the cluster does not start, an append fails, or a server panics.
+    pub fn measure(&mut self, seed: u64, nodes: u8) -> Checked {
+        Cluster::run(seed, nodes, async |cluster| {
+            let messages = appends::messages(cluster).await?;
+            let mut figures = vec![
+                Figure { name: IDLE, value: Ok(messages.idle_per_node_and_second) },
+                Figure { name: "messages per append", value: Ok(messages.per_append) },
+            ];
+            figures.extend(commands::measure(cluster).await?.into_iter().map(|(it, _)| it));
+            self.0.insert(nodes, figures);
+            Ok(())
+        })
+    }
+
+    /// Returns the commands that failed, and the figures that grow too much from nine nodes to the largest cluster.
+    pub fn violations(&self) -> Vec<Violation> {
+        let mut found =
+            Vec::from_iter(self.0.values().flatten().filter_map(|it| it.value.clone().err()));
+        let Some((base, (nodes, largest))) = self.0.get(&BASE_NODES).zip(self.0.last_key_value())
+        else {
+            return found;
+        };
+        for (Figure { name, value }, large) in base.iter().zip(largest) {
+            if let (Ok(from), Ok(to)) = (value, &large.value)
+                && *name != IDLE
+                && *to > from * GROWTH_MAX
+            {
+                let detail =
+                    format!("{name}: {from:.1} on {BASE_NODES} nodes, but {to:.1} on {nodes}");
+                found.push(Violation::new("scale", "growth", detail));
+            }
+        }
+        found
+    }
+
+    /// Formats the figures as a table with a column for each size.
+    pub fn table(&self) -> String {
+        let names = self.0.values().take(1).flatten().map(|it| it.name);
+        let mut lines =
+            Vec::from_iter(["nodes"].into_iter().chain(names).map(|it| format!("{it:34}")));
+        let cell =
+            |it: &Figure| it.value.as_ref().map_or("failed".to_owned(), |it| format!("{it:.1}"));
+        for (nodes, figures) in &self.0 {
+            let cells = [nodes.to_string()].into_iter().chain(figures.iter().map(cell));
+            lines.iter_mut().zip(cells).for_each(|(line, cell)| *line += &format!("{cell:>8}"));
+        }
+        lines.join("\n")
+    }
+
+    /// Formats the figures as a JSON array of `[name, nodes, value]`, from which `cargo ci bench` draws its chart.
+    pub fn json(&self) -> String {
+        let points = self.0.iter().flat_map(|(nodes, figures)| {
+            figures
+                .iter()
+                .filter_map(move |it| Some(json!([it.name, nodes, it.value.as_ref().ok()?])))
+        });
+        Value::from_iter(points).to_string()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_idle_rate_may_grow_by_more_than_half_from_nine_nodes() {
+        let violations = |name, largest| {
+            let column = |(nodes, value)| (nodes, vec![Figure { name, value: Ok(value) }]);
+            Report([(3, 1.0), (9, 2.0), (99, largest)].map(column).into()).violations().len()
+        };
+        assert_eq!(
+            [violations("EGET", 3.0), violations("EGET", 3.1), violations(IDLE, 20.0)],
+            [0, 1, 0]
+        );
+    }
+}
