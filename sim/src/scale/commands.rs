@@ -13,6 +13,8 @@ use crate::violation::{Violation, require};
 
 /// Each command's name, and the most round trips that it may take on nine nodes without faults.
 const PROMISED: [(&str, u8, Probe); 13] = [
+    // This comes first, because an append would be new.
+    ("EGROUP READ with nothing new", 5, Probe::Plain { line: "EGROUP READ new worker", events: 0 }),
     ("EAPPEND", 3, Probe::Append),
     ("ESCAN", 2, Probe::Scan),
     ("EGET", 3, Probe::Get),
@@ -25,7 +27,6 @@ const PROMISED: [(&str, u8, Probe); 13] = [
     ("EPSUB FROM LATEST", 5, Probe::Plain { line: "EPSUB * FROM LATEST", events: 0 }),
     ("EALL ORDERED COUNT 100", 8, Probe::Plain { line: "EALL 0 ORDERED COUNT 100", events: 100 }),
     ("EGROUP READ", 5, Probe::Plain { line: "EGROUP READ all worker-# COUNT 1", events: 1 }),
-    ("EGROUP READ with nothing new", 5, Probe::Plain { line: "EGROUP READ new worker", events: 0 }),
 ];
 
 /// Commands go through one node at a time. In a larger cluster, they go through this many evenly spaced nodes.
@@ -60,7 +61,7 @@ pub fn round_trips(seed: u64, nodes: u8) -> Result<Vec<(Figure, u8)>, Violation>
 pub(super) async fn measure(cluster: &Cluster) -> Result<Vec<(Figure, u8)>, Violation> {
     let mut client = cluster.connect(0).await?;
     client.ask("EGROUP CREATE all FROM 0").await?;
-    client.ask("EGROUP CREATE new FROM LATEST NAME Never").await?;
+    client.ask("EGROUP CREATE new FROM LATEST").await?;
     cluster.sleep(SETTLE).await;
     let mut figures = Vec::new();
     for (name, limit, probe) in PROMISED {
