@@ -51,6 +51,7 @@ pub(crate) fn connect(call: &Value) -> Options {
         .database_id(call["database_id"].as_str().map(|it| it.parse().unwrap()))
         .with(call["password"].as_str(), |it, password| it.login(username, password))
         .with(seconds(&call["timeout"]), Options::timeout)
+        .with(call["route"].as_bool(), Options::route)
 }
 
 pub(crate) fn model(call: &Value) -> Model<i64, Bank> {

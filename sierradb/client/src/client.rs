@@ -67,6 +67,8 @@ struct Shared {
     current: AtomicUsize,
     /// The connection that all requests share.
     link: Mutex<Option<Connection>>,
+    /// The shared connection to each node, for a store that routes its requests.
+    routed_links: Vec<Mutex<Option<Connection>>>,
 }
 
 /// Connection settings for a [`SierraClient`]: the nodes, the retry period and the expected database.
@@ -145,7 +147,7 @@ impl ClientOptions {
         let mut attempts = Attempts::new(self.retry_for.min(CONNECT_TIMEOUT));
         let client = self.build(Policy::default())?;
         loop {
-            match client.connection().await {
+            match client.connection(None).await {
                 Ok(_) => return Ok(client),
                 Err(error) if error.passes_by_itself() && attempts.next().await => {}
                 Err(error) => return Err(error),
@@ -168,6 +170,7 @@ impl ClientOptions {
                 policy,
                 current: AtomicUsize::new(0),
                 link: Mutex::default(),
+                routed_links: self.urls.iter().map(|_| Mutex::default()).collect(),
             }),
             waiting: Arc::default(),
         })
@@ -245,35 +248,53 @@ impl SierraClient {
         &self,
         push: impl Fn(PushInfo) -> Result<(), std::convert::Infallible> + Clone + Send + Sync + 'static,
     ) -> Result<MultiplexedConnection, ClientError> {
-        self.open(|| self.shared.policy.config().set_push_sender(push.clone()))
+        self.open(None, || self.shared.policy.config().set_push_sender(push.clone()))
             .await
             .map(|(_, it)| it)
     }
 
-    /// Returns the shared connection. Connects first if there is no usable one.
-    pub(crate) async fn connection(&self) -> Result<Connection, ClientError> {
-        let mut link = self.shared.link.lock().await;
-        link.take_if(|it| !self.is_usable(it));
+    pub(crate) fn node_count(&self) -> usize {
+        self.shared.nodes.len()
+    }
+
+    pub(crate) fn current_node(&self) -> usize {
+        self.shared.current.load(Ordering::Relaxed)
+    }
+
+    /// Returns the shared connection to the node `only`, or else to any node. Connects first if there is no usable one.
+    pub(crate) async fn connection(&self, only: Option<usize>) -> Result<Connection, ClientError> {
+        let routed = only.and_then(|node| self.shared.routed_links.get(node));
+        let mut link = routed.unwrap_or(&self.shared.link).lock().await;
+        link.take_if(|it| !self.is_usable(it, only));
         match &*link {
             Some(connection) => Ok(connection.clone()),
-            None => Ok(link.insert(self.open_watched().await?).clone()),
+            None => Ok(link.insert(self.open_watched(only).await?).clone()),
         }
     }
 
     /// Returns a connection that no other request uses. Pass it to [`Self::keep`] once its reply has arrived.
-    pub(crate) async fn dedicated_connection(&self) -> Result<Connection, ClientError> {
-        while let Some(connection) = self.waiting.lock().await.pop() {
-            if self.is_usable(&connection) {
+    pub(crate) async fn dedicated_connection(
+        &self,
+        only: Option<usize>,
+    ) -> Result<Connection, ClientError> {
+        let mut idle = self.waiting.lock().await;
+        while let Some(index) = idle.iter().rposition(|it| only.is_none_or(|node| it.node == node))
+        {
+            let connection = idle.remove(index);
+            if self.is_usable(&connection, only) {
                 return Ok(connection);
             }
         }
-        self.open_watched().await
+        drop(idle);
+        self.open_watched(only).await
     }
 
     pub(crate) async fn keep(&self, connection: Connection) {
         let mut idle = self.waiting.lock().await;
-        if idle.len() < self.shared.policy.idle_max {
-            idle.push(connection);
+        idle.push(connection);
+        if idle.len() > self.shared.policy.idle_max {
+            // The oldest one is closed, because it may lead to a former leader.
+            idle.remove(0);
         }
     }
 
@@ -281,34 +302,38 @@ impl SierraClient {
         self.waiting.lock().await.clear();
     }
 
-    /// Closes the idle connections, and the shared one once its requests have finished.
+    /// Closes the idle connections, and the shared ones once their requests have finished.
     pub(crate) async fn disconnect(&self) {
         self.close_idle().await;
         self.shared.link.lock().await.take();
+        for link in &self.shared.routed_links {
+            link.lock().await.take();
+        }
     }
 
-    fn is_usable(&self, connection: &Connection) -> bool {
+    fn is_usable(&self, connection: &Connection, only: Option<usize>) -> bool {
         let is_closed = self.shared.policy.replaces_closed && connection.is_closed();
         !is_closed
             && !connection.is_retired()
-            && connection.node == self.shared.current.load(Ordering::Relaxed)
+            && connection.node == only.unwrap_or_else(|| self.current_node())
     }
 
-    async fn open_watched(&self) -> Result<Connection, ClientError> {
+    async fn open_watched(&self, only: Option<usize>) -> Result<Connection, ClientError> {
         let mut liveness = Liveness::default();
-        let (node, redis) = self.open(|| liveness.watch(self.shared.policy.config())).await?;
+        let (node, redis) = self.open(only, || liveness.watch(self.shared.policy.config())).await?;
         Ok(Connection::new(redis, node, liveness))
     }
 
-    /// Connects to the first reachable node, starting with the one in use.
+    /// Connects to the node `only`, or else to the first reachable node, starting with the one in use.
     async fn open(
         &self,
+        only: Option<usize>,
         mut config: impl FnMut() -> AsyncConnectionConfig,
     ) -> Result<(usize, MultiplexedConnection), ClientError> {
-        let (nodes, first) = (&self.shared.nodes, self.shared.current.load(Ordering::Relaxed));
+        let (nodes, first) = (&self.shared.nodes, self.current_node());
         let in_turn = nodes.iter().enumerate().cycle().skip(first).take(nodes.len());
         let (mut failed, mut foreign, mut old) = (None, None, None);
-        for (number, node) in in_turn {
+        for (number, node) in in_turn.filter(|(number, _)| only.is_none_or(|it| it == *number)) {
             let opened = async {
                 let mut it = match &self.shared.dialer {
                     Some(dialer) => Box::pin(dialer.connect(node, config())).await?,
@@ -326,7 +351,9 @@ impl SierraClient {
                 Err(error) if error.is_about_the_node() => failed = Some(error),
                 Err(error) => return Err(error),
             }
-            self.leave(number);
+            if only.is_none() {
+                self.leave(number);
+            }
         }
         Err(foreign.or(failed).or(old).expect("a client has at least one node"))
     }
@@ -341,8 +368,8 @@ impl SierraClient {
     pub(crate) async fn attempt(&self, command: &AnyCommand) -> Result<Value, ClientError> {
         let wait = blocks_for(command);
         let mut connection = match wait {
-            Some(_) => self.dedicated_connection().await?,
-            None => self.connection().await?,
+            Some(_) => self.dedicated_connection(None).await?,
+            None => self.connection(None).await?,
         };
         let timeout = wait.unwrap_or_default().saturating_add(self.shared.policy.reply_timeout);
         let reply = connection.send(&convert::pack(command), timeout).await;

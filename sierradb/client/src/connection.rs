@@ -71,7 +71,7 @@ impl Liveness {
 pub(crate) struct Policy {
     pub(crate) connect_timeout: Duration,
     pub(crate) reply_timeout: Duration,
-    /// Further dedicated connections are closed after their reply.
+    /// Beyond this number, the oldest idle dedicated connection is closed.
     pub(crate) idle_max: usize,
     /// Whether a connection that the server has closed is replaced before a request, so that a write cannot get an
     /// unknown outcome from it. Otherwise that request fails, which tells the console to read the user's permissions again.

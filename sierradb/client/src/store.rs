@@ -18,6 +18,7 @@ mod metadata;
 mod model;
 mod options;
 mod read;
+mod router;
 mod session;
 pub(crate) mod transact;
 pub(crate) mod worker;
@@ -51,8 +52,8 @@ pub use write::Receipt;
 
 /// Appends and reads events whose data has the type `E`.
 ///
-/// Cloning is cheap, and any number of tasks can use a store at once. It sends requests to one node, and moves to the
-/// next address after a temporary failure.
+/// Cloning is cheap, and any number of tasks can use a store at once. It sends requests to one node or
+/// [routes](Options::route) them, and moves to the next address after a temporary failure.
 ///
 /// Every call that sends a request can fail with [`Error::Invalid`], [`Error::Denied`], [`Error::Unavailable`],
 /// [`Error::DatabaseChanged`] or [`Error::Closed`]. A write whose future is dropped has an unknown outcome, so pass an

@@ -84,7 +84,7 @@ const EDITS: &[Edit] = &[
         bug: NEW_ID,
         package: Package::Rust,
         file: "sierradb/client/src/store/session.rs",
-        old: "self.attempt(words, how, attempts.left())",
+        old: "self.attempt(words, how, node, attempts.left())",
         new: "self.attempt(&{
             let mut new = Cmd::new();
             for word in words.args_iter() {
@@ -95,7 +95,7 @@ const EDITS: &[Edit] = &[
                 };
             }
             new
-        }, how, attempts.left())",
+        }, how, node, attempts.left())",
     },
     Edit {
         bug: NO_CHECK,

@@ -4,6 +4,7 @@ use super::driver::PATIENCE;
 use crate::bench::End;
 use crate::clients::host::{Fault, Host};
 use crate::error::Failure;
+use crate::shell;
 use serde_json::Value;
 use std::path::{Path, PathBuf};
 use std::thread;
@@ -43,6 +44,19 @@ impl Database {
         node.ok_or_else(|| Failure::Scenario("all nodes are down".to_owned()))?.ask(words)
     }
 
+    /// Returns the sum of `total_forwarded_requests` of the nodes that are up.
+    pub(super) fn forwarded(&self) -> Result<u64, Failure> {
+        let count = |node: &Host| {
+            let port = node.port.to_string();
+            let info = shell::output(&self.dir, "redis-cli", &["-p", &port, "INFO", "stats"])?;
+            let count = info.lines().find_map(|it| {
+                it.strip_prefix("total_forwarded_requests:")?.trim().parse::<u64>().ok()
+            });
+            count.ok_or_else(|| Failure::Output { command: "INFO stats".to_owned(), what: info })
+        };
+        self.nodes.iter().filter(|it| it.server().is_some()).map(count).sum()
+    }
+
     /// Starts the nodes that are down.
     pub(super) fn revive(&mut self) -> Result<(), Failure> {
         self.nodes.iter_mut().try_for_each(Host::revive)
@@ -51,7 +65,8 @@ impl Database {
     /// Injects a fault. A single server is restarted at once, but a cluster has to do without its node.
     pub(super) fn strike(&mut self, fault: &str, node: usize) -> Result<(), Failure> {
         self.revive()?;
-        let (index, is_alone) = (node % self.nodes.len(), self.nodes.len() == 1);
+        let count = self.nodes.len();
+        let (index, is_alone) = (node % count, count == 1);
         let host = self.nodes.get_mut(index).expect("the index is below the length");
         match fault {
             "cut" => host.strike(Fault::Cut),
@@ -60,10 +75,11 @@ impl Database {
             "kill" if is_alone => host.strike(Fault::Kill),
             "stop" => host.stop(End::Polite),
             "kill" => host.stop(End::Kill),
-            "transfer" if is_alone => Ok(()),
-            "transfer" => {
+            "transfer" | "spread" if is_alone => Ok(()),
+            "transfer" | "spread" => {
                 let leaders = host.ask(&["ECLUSTER", "LEADERS"])?;
-                for leader in leaders.as_array().into_iter().flatten() {
+                for (offset, leader) in leaders.as_array().into_iter().flatten().enumerate() {
+                    let index = if fault == "spread" { (index + offset) % count } else { index };
                     let (bucket, node) = (leader["bucket"].to_string(), index.to_string());
                     eventually(|| host.ask(&["ECLUSTER", "TRANSFER", &bucket, &node]))?;
                 }

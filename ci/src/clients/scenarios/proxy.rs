@@ -80,7 +80,8 @@ impl Proxy {
             "ignore_request" => Action::IgnoreRequest,
             "drop_reply" => Action::DropReply,
             "old_version" => Action::OldVersion,
-            "reply" => Action::Reply(text("text")),
+            "reply" => Action::Reply(format!("-{}", text("text"))),
+            "raw_reply" => Action::Reply(text("text")),
             "interleave" => Action::Interleave(text("text")),
             _ => return Err(Failure::Scenario(format!("unknown step {step}"))),
         };
@@ -183,7 +184,7 @@ fn relay_requests(
             Some(Action::DropRequest) => return Ok(()),
             Some(Action::IgnoreRequest) => return io::copy(&mut input, &mut io::sink()).map(drop),
             Some(Action::Reply(text)) => {
-                client.write_all(format!("-{text}\r\n").as_bytes())?;
+                client.write_all(format!("{text}\r\n").as_bytes())?;
                 continue;
             }
             Some(Action::Interleave(text)) => {

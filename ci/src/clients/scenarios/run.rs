@@ -63,6 +63,7 @@ impl Suite<'_> {
         let (name, started) = (self.name(), Instant::now());
         let (mut count, mut failed, mut shared) = (0, 0, None);
         let own = scenarios.iter().filter(|it| it.key_rule == self.key_rule);
+        let own = own.filter(|it| self.node_count > 1 || !it.needs_cluster);
         for scenario in own.filter(|it| is_selected(self.options, &it.name)) {
             let (mut sessions, mut database) = shared.map_or_else(|| self.start(count), Ok)?;
             play(scenario, count, &mut sessions, &mut database)?;

@@ -6,11 +6,12 @@ use serde_json::{Map, Value, json};
 use std::path::Path;
 
 /// The key rules that scenarios can ask for. The first is the default.
-pub(super) const KEY_RULES: [&str; 2] = ["whole-name", "single"];
+pub(super) const KEY_RULES: [&str; 3] = ["whole-name", "braces", "single"];
 
 pub(super) struct Scenario {
     pub(super) name: String,
     pub(super) key_rule: &'static str,
+    pub(super) needs_cluster: bool,
     pub(super) steps: Vec<Value>,
 }
 
@@ -43,7 +44,8 @@ impl Scenario {
         let mut steps = vec![json!({"call": "connect"})];
         steps.extend_from_slice(json["steps"].as_array()?);
         steps.push(json!({"fault": "heal"}));
-        Some(Self { name: json["name"].as_str()?.to_owned(), key_rule, steps })
+        let needs_cluster = json["cluster"] == true;
+        Some(Self { name: json["name"].as_str()?.to_owned(), key_rule, needs_cluster, steps })
     }
 
     pub(super) fn restores(&self) -> bool {

@@ -9,9 +9,13 @@ use super::scenario::{Scenario, Variables, is_server_fault, plain};
 use crate::error::Failure;
 use serde_json::{Map, Value, json};
 use std::thread;
+use std::time::{Duration, Instant};
 
 /// The fields of a step that are not passed to the driver.
 const RUNNER_FIELDS: [&str; 5] = ["returns", "error", "runs", "save", "eventually"];
+/// A store must have found the leaders after this time.
+const ROUTING_TIME: Duration = Duration::from_secs(10);
+const ROUTING_PAUSE: Duration = Duration::from_millis(500);
 
 /// A driver with its proxy.
 pub(super) struct Session {
@@ -43,6 +47,9 @@ impl Session {
     }
 
     pub(super) fn step(&mut self, database: &Database, step: &Value) -> Result<(), Failure> {
+        if let Some(steps) = step["forwarded"].as_array() {
+            return self.check_forwarded(database, steps, &step["returns"]);
+        }
         let step = &self.variables.expand(step)?;
         let mut attempt = || {
             let reply = &self.send(database, step)?;
@@ -57,6 +64,25 @@ impl Session {
             self.variables.saved.insert(plain(name), result);
         }
         Ok(())
+    }
+
+    /// Repeats `steps` until the number of requests that the nodes forward meanwhile, for any driver, matches `pattern`.
+    fn check_forwarded(
+        &mut self,
+        database: &Database,
+        steps: &[Value],
+        pattern: &Value,
+    ) -> Result<(), Failure> {
+        let started = Instant::now();
+        loop {
+            let (is_last, before) = (started.elapsed() >= ROUTING_TIME, database.forwarded()?);
+            steps.iter().try_for_each(|it| self.step(database, it))?;
+            let outcome = check("forwarded", pattern, &(database.forwarded()? - before).into());
+            if outcome.is_ok() || is_last {
+                return outcome;
+            }
+            thread::sleep(ROUTING_PAUSE);
+        }
     }
 
     fn send(&mut self, database: &Database, step: &Value) -> Result<Value, Failure> {

@@ -10,7 +10,7 @@ use uuid::Uuid;
 
 use super::erase;
 use super::error::Error;
-use super::session::{Route, Scope, Sending, words};
+use super::session::{Channel, Scope, Sending, words};
 use crate::convert;
 use crate::repeat::blocks_for;
 
@@ -28,7 +28,7 @@ impl Admin {
             .session
             .send(
                 convert::pack(&command),
-                Sending { route: Route::Dedicated, block, ..Sending::default() },
+                Sending { channel: Channel::Dedicated, block, ..Sending::default() },
             )
             .await
     }
@@ -69,7 +69,7 @@ commands! {
     /// [`Store::erase`](super::Store::erase).
     fn erase_events(&self, ids: &[Uuid], reason: Option<&str>) -> Erased {
         let ids: Vec<_> = ids.iter().map(Uuid::to_string).collect();
-        erase::send(&self.0, words!["EERASE", ids], reason).await
+        erase::send(&self.0, words!["EERASE", ids], None, reason).await
     }
 
     /// Returns a page of the events of all keys that have a tag, including trimmed ones. Start with the default cursor.
@@ -85,13 +85,13 @@ commands! {
     /// Trims the events before a version, and returns the stream's first version.
     fn trim(&self, stream: &str, before: u64) -> u64 {
         let words = words!["ETRIM", stream, "BEFORE", before, self.0.key_words()];
-        Ok(self.0.session.request(words).await?.number()?)
+        Ok(self.0.request(words, stream).await?.number()?)
     }
 
     /// Restores the trimmed events whose grace period has not ended, and returns the stream's first version.
     fn undo_trim(&self, stream: &str) -> u64 {
         let words = words!["ETRIM", stream, "UNDO", self.0.key_words()];
-        Ok(self.0.session.request(words).await?.number()?)
+        Ok(self.0.request(words, stream).await?.number()?)
     }
 
     /// Creates or replaces the retention rule for a prefix of streams.

@@ -21,7 +21,8 @@ use tracing::{Instrument, Span};
 use super::error::Error;
 use super::event::{Event, RawEvent};
 use super::limits::{FAIL_DELAY_MAX, FAIL_DELAY_MIN, TICK, WORKER_BLOCK};
-use super::session::{Route, Sending, Session, lock, words};
+use super::router::Target;
+use super::session::{Channel, Sending, Session, lock, words};
 use super::worker::{Handler, HandlerError, Portion, Worker};
 use crate::ambient::{self, Stopwatch};
 use crate::group::milliseconds;
@@ -115,8 +116,8 @@ impl Job {
     }
 
     async fn send(&self, words: Cmd, block: Duration) -> Result<Value, Error> {
-        let route = Route::Worker(self.worker.stopping());
-        self.session.send(words, Sending { route, block, ..Sending::default() }).await
+        let channel = Channel::Worker(self.worker.stopping());
+        self.session.send(words, Sending { channel, block, ..Sending::default() }).await
     }
 
     fn stop_with(&self, error: Error) {
@@ -207,7 +208,7 @@ impl Lease {
 
     async fn renew(&self) {
         let (next, sent) = (self.progress().next, Stopwatch::start());
-        match self.job.send(self.words("ACK", next), Duration::ZERO).await {
+        match self.send(self.words("ACK", next)).await {
             Ok(_) => {
                 let mut progress = lock(&self.progress);
                 (progress.acknowledged, progress.renewed) = (next, sent);
@@ -222,9 +223,15 @@ impl Lease {
 
     async fn end(&self, words: Cmd) {
         lock(&self.progress).phase = Phase::Ended;
-        if let Err(error) = self.job.send(words, Duration::ZERO).await {
+        if let Err(error) = self.send(words).await {
             self.abandon(error);
         }
+    }
+
+    async fn send(&self, words: Cmd) -> Result<Value, Error> {
+        let target = Target::Partition(self.delivery.partition);
+        let channel = Channel::Worker(self.job.worker.stopping());
+        self.job.session.send(words, Sending { target, channel, ..Sending::default() }).await
     }
 
     fn abandon(&self, error: Error) {

@@ -7,7 +7,8 @@ use sierradb_protocol::reply::Erased;
 
 use super::error::Error;
 use super::limits::POLL;
-use super::session::{Route, Scope, Sending, words};
+use super::router::Target;
+use super::session::{Channel, Scope, Sending, words};
 use crate::ambient::{self, Attempts};
 use crate::limits::REMOVAL_TIMEOUT;
 use crate::snapshot::snapshot_stream;
@@ -16,7 +17,7 @@ pub(super) async fn stream(scope: &Scope, stream: &str, reason: Option<&str>) ->
     let mut attempts = Attempts::new(scope.session.timeout);
     loop {
         // The events go first, so that later loads cannot save another snapshot of them.
-        let events = send(scope, words!["EERASE", "STREAM", stream], reason).await?;
+        let events = send(scope, words!["EERASE", "STREAM", stream], Some(stream), reason).await?;
         let replies = [events, snapshots(scope, stream, reason).await?];
         if replies.iter().any(|it| it.unreadable > 0) {
             let message = format!(
@@ -24,9 +25,10 @@ pub(super) async fn stream(scope: &Scope, stream: &str, reason: Option<&str>) ->
             );
             return Err(Error::Unavailable { message, code: Some(ErrorCode::ReadErr) });
         }
-        if replies.iter().all(|it| it.pending == 0) {
+        let is_late = attempts.left().is_zero();
+        // Each command looks for streams of the same name again, so a retry can finish that check.
+        if replies.iter().all(|it| it.pending == 0 && (it.unchecked_partitions == 0 || is_late)) {
             for reply in replies {
-                // Repeating the command would not erase what these entries count.
                 if reply.skipped > 0 || reply.other_streams > 0 || reply.unchecked_partitions > 0 {
                     tracing::warn!(
                         stream,
@@ -37,7 +39,7 @@ pub(super) async fn stream(scope: &Scope, stream: &str, reason: Option<&str>) ->
             }
             return Ok(());
         }
-        if attempts.left().is_zero() {
+        if is_late {
             return Err(Error::unavailable(format!(
                 "stream {stream:?} reads as erased, but the files of a node may still hold its content: check that all nodes are up, and repeat the call"
             )));
@@ -51,7 +53,7 @@ async fn snapshots(scope: &Scope, stream: &str, reason: Option<&str>) -> Result<
     if snapshots.len() > STREAM_ID_MAX_BYTES {
         return Ok(Erased::default());
     }
-    match send(scope, words!["EERASE", "STREAM", &snapshots], reason).await {
+    match send(scope, words!["EERASE", "STREAM", &snapshots], Some(&snapshots), reason).await {
         Err(Error::NotFound { .. }) => Ok(Erased::default()),
         Err(Error::Denied { message, code }) => {
             let message = format!(
@@ -67,9 +69,16 @@ async fn snapshots(scope: &Scope, stream: &str, reason: Option<&str>) -> Result<
 pub(super) async fn send(
     scope: &Scope,
     mut words: Cmd,
+    stream: Option<&str>,
     reason: Option<&str>,
 ) -> Result<Erased, Error> {
     words.arg(scope.key_words()).arg(reason.map(|it| ("REASON", it)));
-    let how = Sending { route: Route::Dedicated, block: REMOVAL_TIMEOUT, ..Sending::default() };
+    let target = scope.key.as_deref().or(stream).map_or(Target::Database, Target::Name);
+    let how = Sending {
+        target,
+        channel: Channel::Dedicated,
+        block: REMOVAL_TIMEOUT,
+        ..Sending::default()
+    };
     Ok(Erased::read(&scope.session.send(words, how).await?)?)
 }

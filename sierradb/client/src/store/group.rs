@@ -13,6 +13,7 @@ use super::error::Error;
 use super::event::{self, Event};
 use super::filter;
 use super::limits::{BLOCK, TICK};
+use super::router::Target;
 use super::session::{Boxed, Sending, words};
 use super::worker::{Handler, HandlerError, Portion, Worker, WorkerOptions};
 use super::write::Receipt;
@@ -127,7 +128,11 @@ impl<E> Group<E> {
         for (stream, &sequence) in &receipt.sequences {
             loop {
                 let left = timeout.saturating_sub(started.elapsed());
-                let how = Sending { timeout: Some(left), ..Sending::waiting(left.min(BLOCK)) };
+                let how = Sending {
+                    target: Target::Partition(partition),
+                    timeout: Some(left),
+                    ..Sending::waiting(left.min(BLOCK))
+                };
                 let words = words![
                     "EGROUP",
                     "WAIT",
@@ -231,8 +236,9 @@ impl<E> Group<E> {
         }
         let mut count = 0;
         for it in parked {
-            let reply =
-                self.send("RETRY", (it.partition.get(), stream, start.map(|it| ("FROM", it))));
+            let start = start.map(|it| ("FROM", it));
+            let words = words!["EGROUP", "RETRY", &self.name, it.partition.get(), stream, start];
+            let reply = self.store.scope.session.request(words, Target::Partition(it.partition));
             count += reply.await?.number::<u64>()?;
         }
         Ok(count)
@@ -243,7 +249,8 @@ impl<E> Group<E> {
         subcommand: &str,
         arguments: impl ToRedisArgs,
     ) -> Boxed<'_, Result<Value, Error>> {
-        self.store.scope.session.request(words!["EGROUP", subcommand, &self.name, arguments])
+        let words = words!["EGROUP", subcommand, &self.name, arguments];
+        self.store.scope.session.request(words, Target::Database)
     }
 }
 

@@ -16,6 +16,16 @@ pub(super) const IDLE_CONNECTIONS_MAX: usize = 64;
 /// A larger write gets its own connection, because the server closes a connection whose request exceeds its limit.
 pub(super) const SHARED_WRITE_MAX_BYTES: usize = 256 << 10;
 
+/// Each node is asked for its buckets this often. A leader that fails is avoided for as long.
+pub(super) const LAYOUT_INTERVAL: Duration = Duration::from_secs(5);
+/// Requests look for due polls at most this often, which limits the polls after errors.
+pub(super) const LAYOUT_CHECK: Duration = Duration::from_millis(500);
+/// A node that takes longer to answer counts as down until it does.
+pub(super) const LAYOUT_OVERDUE: Duration = Duration::from_secs(1);
+/// After an idle period, requests wait this long to learn their leader, and are then forwarded.
+pub(super) const LAYOUT_WAIT: Duration = Duration::from_millis(100);
+pub(super) const LAYOUT_WAIT_STEP: Duration = Duration::from_millis(1);
+
 /// A blocking read is sent again after this time, which shows that the server is alive.
 pub(super) const BLOCK: Duration = Duration::from_secs(2);
 /// The same for a worker. An idle worker stops within this time.

@@ -157,8 +157,8 @@ impl<'a> Replay<'a> {
         if snapshots.len() > STREAM_ID_MAX_BYTES {
             return Ok(None);
         }
-        let words = words!["ESCAN", snapshots, "+", "-", self.scope.key_words(), "COUNT", "1"];
-        let mut page = match self.scope.session.request(words).await {
+        let words = words!["ESCAN", &snapshots, "+", "-", self.scope.key_words(), "COUNT", "1"];
+        let mut page = match self.scope.request(words, &snapshots).await {
             Err(error @ Error::Denied { .. }) => {
                 tracing::debug!(%error, "loading without a snapshot");
                 return Ok(None);
@@ -206,7 +206,7 @@ impl<'a> Replay<'a> {
         let fields: Vec<_> = FIELDS.as_slice().iter().map(|it| it.name()).collect();
         let mut words = words!["ESCAN", self.stream, first, "+", self.scope.key_words()];
         words.arg(("COUNT", PAGE_EVENTS, "FIELDS", fields.len(), fields));
-        let page = RowBatch::read(&self.scope.session.request(words).await?, FIELDS)?;
+        let page = RowBatch::read(&self.scope.request(words, self.stream).await?, FIELDS)?;
         if page.trimmed > trimmed_max {
             return Err(self.removed("trimmed events that no usable snapshot covers"));
         }

@@ -24,6 +24,7 @@ pub struct Options {
     login: Option<[String; 2]>,
     database_id: Option<Uuid>,
     pub(super) timeout: Duration,
+    pub(super) route: Option<bool>,
     pub(super) hooks: Hooks,
     #[cfg(feature = "tls")]
     tls: crate::tls::Certificates,
@@ -46,6 +47,7 @@ impl Options {
             login: None,
             database_id: None,
             timeout: RETRY_FOR,
+            route: None,
             hooks: Hooks::default(),
             #[cfg(feature = "tls")]
             tls: crate::tls::Certificates::default(),
@@ -69,6 +71,13 @@ impl Options {
     #[must_use]
     pub fn timeout(self, timeout: Duration) -> Self {
         Self { timeout, ..self }
+    }
+
+    /// Sets whether requests go to the node that leads their bucket. It is the default under the key rule `single`. Under
+    /// other rules, a stream read followed by a write to another partition can then lose its causal order.
+    #[must_use]
+    pub fn route(self, route: bool) -> Self {
+        Self { route: Some(route), ..self }
     }
 
     /// Trusts the CAs in this PEM data instead of the system's, like [`ClientOptions::trust`]. `host:port` then uses TLS,
@@ -168,6 +177,7 @@ impl fmt::Debug for Options {
             .debug_struct("Options")
             .field("database_id", &self.database_id)
             .field("timeout", &self.timeout)
+            .field("route", &self.route)
             .finish_non_exhaustive()
     }
 }

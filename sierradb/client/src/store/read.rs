@@ -213,8 +213,10 @@ impl Progress {
             (false, start) => vec![start.unwrap_or("0"), "+"],
         };
         let reply = scope
-            .session
-            .request(words!["ESCAN", stream, range, scope.key_words(), "COUNT", PAGE_EVENTS])
+            .request(
+                words!["ESCAN", stream, range, scope.key_words(), "COUNT", PAGE_EVENTS],
+                stream,
+            )
             .await?;
         if self.follows
             && let Ok(next) = Fields::of(&reply)?.get("ahead").and_then(Value::number::<u64>)
@@ -237,7 +239,7 @@ impl Progress {
     async fn wait_for_stream(&mut self, scope: &Scope, stream: &str) -> Result<(), Error> {
         let mut can_block = !EREAD_KEYWORDS.iter().any(|it| it.eq_ignore_ascii_case(stream));
         if scope.key.is_some() && self.partition_key.is_none() {
-            match scope.session.request(words!["ESINFO", stream, scope.key_words()]).await? {
+            match scope.request(words!["ESINFO", stream, scope.key_words()], stream).await? {
                 Value::Null => can_block = false,
                 info => self.partition_key = Some(Fields::of(&info)?.get("partition_key")?.uuid()?),
             }
@@ -250,7 +252,8 @@ impl Progress {
         let mut words =
             words!["EREAD", "STREAMS", stream, key, "FROM", self.cursor.as_deref().unwrap_or("0")];
         words.arg(("COUNT", "1", "BLOCK", milliseconds(BLOCK)));
-        scope.session.send(words, Sending::waiting(BLOCK)).await.map(drop)
+        let how = Sending { target: scope.target(stream), ..Sending::waiting(BLOCK) };
+        scope.session.send(words, how).await.map(drop)
     }
 
     async fn read_all(&mut self, scope: &Scope, filter: &Filter) -> Result<Vec<RawEvent>, Error> {

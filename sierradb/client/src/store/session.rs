@@ -9,14 +9,15 @@ use std::time::Duration;
 
 use redis::Cmd;
 use sierradb_protocol::reply::Fields;
-use sierradb_protocol::{ErrorCode, Position, Value};
-use tokio::sync::{OnceCell, Semaphore, SetOnce};
+use sierradb_protocol::{ErrorCode, KeyRule, Position, Value};
+use tokio::sync::{Semaphore, SetOnce};
 use uuid::Uuid;
 
 use super::error::Error;
 use super::event::Metadata;
 use super::limits::{ATTEMPTS_PER_TIMEOUT, DEDICATED_CONNECTIONS_MAX, RETRY_PAUSE_MIN};
 use super::options::{Hooks, Options};
+use super::router::{Layout, Router, Target};
 use super::worker::Workers;
 use crate::ambient::{Attempts, within};
 use crate::client::SierraClient;
@@ -60,7 +61,9 @@ pub(super) struct Session {
     pub(super) workers: Workers,
     /// The highest position seen, which later writes follow.
     position: Mutex<Option<Position>>,
-    is_single: OnceCell<bool>,
+    pub(super) is_single: bool,
+    /// It is `None` while routing is off.
+    router: Option<Router>,
     dedicated: Semaphore,
     closed: Signal,
 }
@@ -68,7 +71,8 @@ pub(super) struct Session {
 /// How a request is sent. By default, it is retried on the shared connection for the store's timeout.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Sending<'a> {
-    pub(super) route: Route<'a>,
+    pub(super) target: Target<'a>,
+    pub(super) channel: Channel<'a>,
     /// How much longer than usual the reply may take.
     pub(super) block: Duration,
     pub(super) timeout: Option<Duration>,
@@ -78,7 +82,7 @@ pub(super) struct Sending<'a> {
 }
 
 #[derive(Clone, Copy, Default)]
-pub(super) enum Route<'a> {
+pub(super) enum Channel<'a> {
     #[default]
     Shared,
     Dedicated,
@@ -91,7 +95,7 @@ pub(super) enum Route<'a> {
 
 impl Sending<'_> {
     pub(super) fn waiting(block: Duration) -> Self {
-        Self { route: Route::Waiting, block, ..Self::default() }
+        Self { channel: Channel::Waiting, block, ..Self::default() }
     }
 }
 
@@ -104,13 +108,21 @@ impl Session {
             hooks: options.hooks,
             workers: Workers::new(),
             position: Mutex::default(),
-            is_single: OnceCell::new(),
+            is_single: false,
+            router: None,
             dedicated: Semaphore::new(DEDICATED_CONNECTIONS_MAX),
             closed: Signal::default(),
         };
-        // Unlike `PING`, this needs no permission.
-        let hello = session.request(words!["HELLO", "3"]).await?;
+        let hello = session.request(words!["HELLO", "3", "LAYOUT"], Target::Database).await?;
         session.database_id = Fields::of(&hello)?.get("database_id")?.uuid()?;
+        let layout = Layout::read(&hello)?;
+        session.is_single = layout.key_rule == KeyRule::Single;
+        if session.client.node_count() > 1 && options.route.unwrap_or(session.is_single) {
+            // Each node gets its own shared connection from now on.
+            session.client.disconnect().await;
+            let patience = session.timeout / ATTEMPTS_PER_TIMEOUT;
+            session.router = Some(Router::new(session.client.clone(), layout, patience));
+        }
         Ok(Arc::new(session))
     }
 
@@ -118,6 +130,9 @@ impl Session {
     pub(super) async fn close(&self) -> Result<(), Error> {
         let stopped = self.workers.stop().await;
         self.closed.set();
+        if let Some(router) = &self.router {
+            router.close();
+        }
         self.client.disconnect().await;
         stopped
     }
@@ -140,23 +155,6 @@ impl Session {
         self.hooks.metadata.as_ref().map(|hook| hook()).unwrap_or_default()
     }
 
-    pub(super) async fn is_single(&self) -> Result<bool, Error> {
-        if let Some(is_single) = self.is_single.get() {
-            return Ok(*is_single);
-        }
-        let info = match self.request(words!["INFO", "server"]).await {
-            Err(Error::Denied { message, code }) => {
-                let message = format!(
-                    "failed to read the key rule ({message}): grant the user +info. A keyed store does not need it, but existing streams keep their key"
-                );
-                return Err(Error::Denied { message, code });
-            }
-            info => info?,
-        };
-        let is_single = info.text()?.lines().any(|line| line == "key_rule:single");
-        Ok(*self.is_single.get_or_init(|| std::future::ready(is_single)).await)
-    }
-
     pub(super) async fn call(&self, words: Vec<Vec<u8>>) -> Result<Value, Error> {
         if words.first().is_none_or(|name| name.is_empty() || name.contains(&b' ')) {
             return Err(Error::invalid(
@@ -175,13 +173,17 @@ impl Session {
         }
         self.send(
             words![words],
-            Sending { route: Route::Dedicated, is_once: true, ..Sending::default() },
+            Sending { channel: Channel::Dedicated, is_once: true, ..Sending::default() },
         )
         .await
     }
 
-    pub(super) fn request(&self, words: Cmd) -> Boxed<'_, Result<Value, Error>> {
-        self.send(words, Sending::default())
+    pub(super) fn request<'a>(
+        &'a self,
+        words: Cmd,
+        target: Target<'a>,
+    ) -> Boxed<'a, Result<Value, Error>> {
+        self.send(words, Sending { target, ..Sending::default() })
     }
 
     /// Sends a request until it gets a final reply.
@@ -193,9 +195,9 @@ impl Session {
         Box::pin(async move {
             let mut may_be_stored = false;
             let retried = self.retry(&words, how, &mut may_be_stored);
-            let reply = match how.route {
-                Route::Waiting => self.closed.interrupt(retried).await.flatten(),
-                Route::Shared | Route::Dedicated | Route::Worker(_) => retried.await,
+            let reply = match how.channel {
+                Channel::Waiting => self.closed.interrupt(retried).await.flatten(),
+                Channel::Shared | Channel::Dedicated | Channel::Worker(_) => retried.await,
             };
             if self.closed.is_set() {
                 self.client.disconnect().await;
@@ -217,10 +219,10 @@ impl Session {
     ) -> Result<Value, Error> {
         let timeout = how.timeout.unwrap_or(self.timeout);
         let mut attempts = Attempts::starting_now(timeout, RETRY_PAUSE_MIN);
-        let (stop, _permit) = match how.route {
-            Route::Shared => (&self.closed, None),
-            Route::Worker(stopping) => (stopping, None),
-            Route::Dedicated | Route::Waiting => {
+        let (stop, _permit) = match how.channel {
+            Channel::Shared => (&self.closed, None),
+            Channel::Worker(stopping) => (stopping, None),
+            Channel::Dedicated | Channel::Waiting => {
                 match within(timeout, self.dedicated.acquire()).await {
                     Ok(permit) => (&self.closed, Some(permit)),
                     Err(_) => {
@@ -231,12 +233,28 @@ impl Session {
                 }
             }
         };
+        let mut leader = match &self.router {
+            Some(router) => router.leader(how.target).await,
+            None => None,
+        };
         loop {
-            let error = match self.attempt(words, how, attempts.left()).await {
-                Ok(Err(error)) if error.is_temporary() && !how.is_once => error,
-                Err(error) if error.is_temporary() => error,
+            let routed =
+                self.router.as_ref().map(|it| (it, leader.unwrap_or_else(|| it.fallback())));
+            let node = routed.map(|(_, node)| node);
+            let (error, was_sent) = match self.attempt(words, how, node, attempts.left()).await {
+                Ok(Err(error)) if error.is_temporary() => (error, true),
+                Err(error) if error.is_temporary() => (error, false),
+                Err(error) if routed.is_some_and(|(router, node)| router.skip(node)) => {
+                    (error, false)
+                }
                 reply => return reply.flatten(),
             };
+            if let Some((router, node)) = routed {
+                router.fail_over(node, leader.take());
+            }
+            if was_sent && how.is_once {
+                return Err(error);
+            }
             *may_be_stored |= matches!(error, Error::OutcomeUnknown { .. });
             if !stop.interrupt(attempts.next()).await? {
                 let message = format!("the request failed for {timeout:?}: {error}");
@@ -251,17 +269,23 @@ impl Session {
         &self,
         words: &Cmd,
         how: Sending<'_>,
+        node: Option<usize>,
         left: Duration,
     ) -> Result<Result<Value, Error>, Error> {
         let client = &self.client;
-        let is_shared = matches!(how.route, Route::Shared);
+        let is_shared = matches!(how.channel, Channel::Shared);
         let patience = self.timeout / ATTEMPTS_PER_TIMEOUT;
         let connect = async {
-            if is_shared { client.connection().await } else { client.dedicated_connection().await }
+            if is_shared {
+                client.connection(node).await
+            } else {
+                client.dedicated_connection(node).await
+            }
         };
         // Requests take turns to open the shared connection, so the timeout of each turn does not bound this wait.
-        let connected =
-            self.closed.interrupt(within(left.saturating_add(patience), connect)).await?;
+        // Those for a given node must leave time to try another.
+        let limit = if node.is_some() { patience } else { left.saturating_add(patience) };
+        let connected = self.closed.interrupt(within(limit, connect)).await?;
         let mut connection = connected
             .map_err(|error| Error::unavailable(format!("failed to connect: {error}")))?
             .map_err(Error::before_sending)?;
@@ -301,6 +325,19 @@ pub(crate) struct Scope {
 }
 
 impl Scope {
+    pub(super) fn target<'a>(&'a self, stream: &'a str) -> Target<'a> {
+        Target::Name(self.key.as_deref().unwrap_or(stream))
+    }
+
+    /// Sends a request for one stream.
+    pub(super) fn request<'a>(
+        &'a self,
+        words: Cmd,
+        stream: &'a str,
+    ) -> Boxed<'a, Result<Value, Error>> {
+        self.session.request(words, self.target(stream))
+    }
+
     pub(super) fn key_words(&self) -> Option<(&str, &str)> {
         self.key.as_deref().map(|key| ("KEY", key))
     }

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use sierradb_protocol::limits::CONDITIONS_MAX;
 use sierradb_protocol::reply::{FoundEvents, ReplyError, read_position};
 use sierradb_protocol::{ErrorCode, Filter};
 
@@ -144,26 +145,32 @@ impl Decision {
         }
     }
 
-    fn checks(&self) -> Arguments {
+    fn checks(&self) -> Result<Arguments, Error> {
         let mut checks = Vec::new();
         for (stream, version) in &self.versions {
             checks.extend(stream_check(stream, expecting(*version)));
         }
         let mut selectors = self.queries.clone();
         selectors.extend(self.forbidden.iter().map(|it| (it.clone(), 0)));
+        let count = self.versions.len() + selectors.len();
+        if count > CONDITIONS_MAX {
+            return Err(Error::invalid(format!(
+                "the transaction has {count} conditions, one for each loaded stream and distinct filter, but the limit is {CONDITIONS_MAX}: split it, or replace several loads with one query"
+            )));
+        }
         for (selector, start) in selectors {
             checks.push("CHECK".into());
             checks.extend(selector);
             checks.extend(["FROM".into(), start.to_string().into()]);
         }
-        checks
+        Ok(checks)
     }
 
     /// Reads again, and returns a conflict for the first change. Without one, all reads were true at the time of the last.
     async fn find_change(&self, scope: &Scope) -> Result<Option<Error>, Error> {
         for (stream, version) in &self.versions {
             let actual = read_position(
-                &scope.session.request(words!["ESVER", stream, scope.key_words()]).await?,
+                &scope.request(words!["ESVER", stream, scope.key_words()], stream).await?,
             )?;
             if actual != *version {
                 let message = format!("stream {stream:?} has changed during the decision");
@@ -255,9 +262,9 @@ impl<'a> Transacting<'a> {
     async fn commit(&mut self, decision: &Decision) -> Result<Outcome, Error> {
         let (scope, forbids) = (self.scope, !decision.forbidden.is_empty());
         if forbids {
-            search_key(scope).await?;
+            search_key(scope)?;
         }
-        match write(scope, &self.id, decision.checks(), &decision.events, None).await {
+        match write(scope, &self.id, decision.checks()?, &decision.events, None).await {
             Err(error @ Error::DuplicateId { .. }) => {
                 written(scope, &self.id, self.stream.as_deref())
                     .await?
@@ -307,10 +314,10 @@ async fn search(
     filter: &Arguments,
     mut next: u64,
 ) -> Result<(Vec<RawEvent>, u64), Error> {
-    let (key, mut events) = (search_key(scope).await?, Vec::new());
+    let (key, mut events) = (search_key(scope)?, Vec::new());
     loop {
         let words = words!["EREAD", "KEY", key, "FROM", next, filter, "COUNT", PAGE_EVENTS];
-        let page = FoundEvents::read(&scope.session.request(words).await?)?;
+        let page = FoundEvents::read(&scope.request(words, key).await?)?;
         events.extend(page.events.into_iter().filter_map(RawEvent::unless_snapshot));
         next = page.next.first().ok_or(ReplyError::Missing { name: "next" })?.1;
         if !page.has_more {
@@ -319,8 +326,8 @@ async fn search(
     }
 }
 
-async fn search_key(scope: &Scope) -> Result<&str, Error> {
-    if scope.key.is_none() && !scope.session.is_single().await? {
+fn search_key(scope: &Scope) -> Result<&str, Error> {
+    if scope.key.is_none() && !scope.session.is_single {
         return Err(Error::invalid(
             "query and require_none search one key: use a database created with --key-rule single, or store.keyed(name) for new streams. Existing streams keep their key, and load as empty under another one",
         ));

@@ -11,7 +11,8 @@ use super::error::Error;
 use super::event::{Encoded, Metadata, RawEvent};
 use super::filter::Arguments;
 use super::limits::SHARED_WRITE_MAX_BYTES;
-use super::session::{Route, Scope, Sending, words};
+use super::router::Target;
+use super::session::{Channel, Scope, Sending, words};
 use crate::ambient;
 
 /// Describes a write. If a transaction appended nothing, it has only an `id`, which stays unused.
@@ -71,11 +72,10 @@ pub(super) async fn write(
         }
         bytes += stream.len() + event_type.len() + payload.len() + metadata.len();
     }
-    let route = if bytes > SHARED_WRITE_MAX_BYTES { Route::Dedicated } else { Route::Shared };
-    let reply = scope
-        .session
-        .send(words, Sending { route, timeout, write_id: Some(id), ..Sending::default() })
-        .await?;
+    let channel = if bytes > SHARED_WRITE_MAX_BYTES { Channel::Dedicated } else { Channel::Shared };
+    let target = events.first().map_or(Target::Database, |it| scope.target(&it.stream));
+    let how = Sending { target, channel, timeout, write_id: Some(id), ..Sending::default() };
+    let reply = scope.session.send(words, how).await?;
     receipt(scope, id, &reply).map_err(|error| error.into_unknown(id))
 }
 
@@ -122,7 +122,8 @@ pub(super) async fn written(
 
 async fn find(scope: &Scope, id: &str, stream: Option<&str>) -> Result<Option<Value>, Error> {
     let key = scope.key_words().or(stream.map(|it| ("KEY", it)));
-    match scope.session.request(words!["EWRITTEN", id, key, "WITHPOSITION"]).await {
+    let target = key.map_or(Target::Database, |(_, name)| Target::Name(name));
+    match scope.session.request(words!["EWRITTEN", id, key, "WITHPOSITION"], target).await {
         Ok(Value::Null) => Ok(None),
         Err(Error::Invalid { message, code }) if key.is_none() => Err(Error::Invalid {
             message: message + "; pass a stream, or use store.keyed(name)",
@@ -149,7 +150,7 @@ async fn find_same(
     while let (Some(next), Some(last)) = (stored.get(compared), stored.last()) {
         let words =
             words!["ESCAN", stream, next.stream_version, last.stream_version, scope.key_words()];
-        let page = TaggedBatch::read(&scope.session.request(words).await?)?;
+        let page = TaggedBatch::read(&scope.request(words, stream).await?)?;
         if page.trimmed > 0 || (page.events.is_empty() && !page.has_more) {
             return Ok(None);
         }

@@ -20,7 +20,8 @@ class EraseTest(StoreTestCase):
         with patch.object(Client, "request", return_value=PENDING | {b"unreadable": 1}):
             self.assertRaisesRegex(Unavailable, "corrupt", self.store.erase, "a")
 
-    def test_unchecked_partitions_cause_a_warning(self) -> None:
+    def test_partitions_that_stay_unchecked_cause_a_warning(self) -> None:
+        self.store._client.timeout = 0.1
         reply = DONE | {b"unchecked_partitions": 1}
         with patch.object(Client, "request", return_value=reply), self.assertLogs("sierradb"):
             self.store.erase("a")

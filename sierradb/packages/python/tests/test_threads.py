@@ -47,7 +47,8 @@ class ThreadsTest(StoreTestCase):
             self.store.append("a", Paid(1))
         # A firewall has forgotten these connections. Each would use up a third of the timeout.
         read_response = Mock(side_effect=TimeoutError)
-        for link in self.store._client._idle:
+        (idle,) = self.store._client._idle.values()
+        for link in idle:
             link.connection.read_response = read_response
         self.assertEqual(self.store.load(account, "a"), (1, 0))
         self.assertEqual(read_response.call_count, 1)

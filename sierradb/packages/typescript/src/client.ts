@@ -1,14 +1,16 @@
 // Sends requests with retries and failover.
 
 import { setMaxListeners } from "node:events";
+import { setTimeout as sleep } from "node:timers/promises";
 import { debuglog, types } from "node:util";
 import { parseAddresses, type Address } from "./address.js";
 import { check, checkMilliseconds, checkOptions } from "./checks.js";
 import { completeCodec, type FullCodec } from "./codec.js";
-import { Conflict, Denied, DuplicateId, Invalid, OutcomeUnknown, SierraError, Unavailable } from "./errors.js";
+import { Conflict, DatabaseChanged, Denied, DuplicateId, Invalid, OutcomeUnknown, SierraError, Unavailable } from "./errors.js";
 import * as limits from "./limits.js";
 import type { Text } from "./link.js";
 import { Pool, Unsupported } from "./pool.js";
+import { Layout, type LayoutReply, type Target } from "./router.js";
 import type { ConnectOptions, Logger, OneOrMany, Word } from "./types.js";
 
 export const debug = debuglog("sierradb");
@@ -20,6 +22,7 @@ const CONSOLE: Logger = {
 };
 
 interface RequestOptions {
+  target?: Target;
   writeId?: string;
   /** Retries only until the request has been sent. */
   once?: boolean;
@@ -48,13 +51,16 @@ export class Client {
   readonly workers = new Set<{ stop(): Promise<void> }>();
   acceptsWorkers = true;
   position = "";
+  isSingle = false;
   readonly timeout: number;
   readonly #closing = new AbortController();
-  #isSingle?: boolean;
+  readonly #route?: boolean;
 
   constructor(addresses: OneOrMany<string>, options: ConnectOptions) {
     const access = ["username", "password", "caFile", "certificateFile", "keyFile"] as const;
-    checkOptions(options, ["events", "codec", ...access, "databaseId", "timeout", "logger"]);
+    checkOptions(options, ["events", "codec", ...access, "databaseId", "timeout", "route", "logger"]);
+    check(typeof (options.route ?? false) === "boolean", "route must be true or false");
+    this.#route = options.route;
     this.timeout = checkMilliseconds("timeout", options.timeout ?? limits.TIMEOUT_MS);
     check(this.timeout > 0, "timeout must be more than 0 milliseconds");
     const attemptTimeout = Math.min(Math.ceil(this.timeout / limits.ATTEMPTS_PER_TIMEOUT), limits.TIMER_MAX_MS);
@@ -62,6 +68,12 @@ export class Client {
     this.codec = completeCodec(options);
     this.logger = options.logger ?? CONSOLE;
     setMaxListeners(0, this.#closing.signal);
+  }
+
+  async open(): Promise<void> {
+    const reply = await this.request<LayoutReply>(["HELLO", "3", "LAYOUT"]);
+    this.isSingle = `${reply.key_rule}` === "single";
+    if (this.pool.addresses.length > 1 && (this.#route ?? this.isSingle)) this.pool.router.layout = new Layout(reply);
   }
 
   /** Stops the workers before the connections, which their handlers may still need. */
@@ -76,16 +88,6 @@ export class Client {
   /** Makes later writes follow this position. */
   observe(position: string | undefined): void {
     if (position && position > this.position) this.position = position;
-  }
-
-  async isSingle(): Promise<boolean> {
-    try {
-      return (this.#isSingle ??= (await this.request<Text>(["INFO", "server"])).includes("\nkey_rule:single\r"));
-    } catch (error) {
-      if (!(error instanceof Denied)) throw error;
-      const remedy = "grant the user +info. A keyed store does not need it, but existing streams keep their key";
-      throw new Denied(`failed to read the key rule (${error.message}): ${remedy}`, { code: error.code });
-    }
   }
 
   async pause(milliseconds: number, signal?: AbortSignal): Promise<void> {
@@ -106,15 +108,23 @@ export class Client {
   async request<T>(given: readonly Word[], options: RequestOptions = {}): Promise<T> {
     const { writeId, once, block = 0, timeout = this.timeout, signal, isWorker, isAlone } = options;
     const words = given.map(toText);
-    const deadline = performance.now() + timeout;
+    const { router } = this.pool;
+    const bucket = router.layout?.bucket(options.target);
+    const startedAt = performance.now();
+    const deadline = startedAt + timeout;
     let unsupported: Set<Address | undefined> | undefined;
     let mayBeStored = false;
     try {
       for (let attempt = 1; ; attempt++) {
         this.pool.checkOpen();
+        router.refresh(attempt === 1 ? startedAt : performance.now());
+        let leader;
+        if (attempt === 1 && bucket !== undefined) {
+          while (!(leader = router.leader(bucket)) && router.expectsAnswer) await sleep(limits.LAYOUT_WAIT_STEP_MS);
+        }
         // A retry goes alone, because another request of its pipeline may have caused the failure.
         const use = isWorker ? "worker" : isAlone || once || block || attempt > 1 ? "alone" : "shared";
-        const loan = this.pool.borrow({ deadline, block, use });
+        const loan = this.pool.borrow({ deadline, block, use, leader });
         let failure, unwatch;
         try {
           const link = loan.link ?? (await loan.ready!);
@@ -130,11 +140,16 @@ export class Client {
             if ((unsupported ??= new Set()).add(loan.address).size === this.pool.addresses.length) throw error;
           } else if (error instanceof OutcomeUnknown) {
             mayBeStored = true;
+          } else if (error instanceof DatabaseChanged || error instanceof Denied || error instanceof Invalid) {
+            if (loan.link || !router.skip(loan.address!)) {
+              if (error instanceof DatabaseChanged) router.failOver(loan.address!, leader);
+              throw error;
+            }
           } else if (!(error instanceof Unavailable)) {
             throw error;
           }
           failure = error;
-          this.pool.failOver(loan.address);
+          if (loan.address) router.failOver(loan.address, leader);
         } finally {
           unwatch?.();
           this.pool.giveBack(loan);

@@ -12,7 +12,8 @@ export async function erase({ client, key }: Scope, stream: string, options: { r
   checkOptions(options, ["reason"]);
   const snapshots = SNAPSHOT_PREFIX + checkName("a stream's name", stream);
   const rest = [...keyWords(key), ...(options.reason === undefined ? [] : ["REASON", options.reason])];
-  const send = (name: string): Promise<Reply> => client.request(["EERASE", "STREAM", name, ...rest], { block: ERASE_MS });
+  const send = (name: string): Promise<Reply> =>
+    client.request(["EERASE", "STREAM", name, ...rest], { target: key ?? name, block: ERASE_MS });
   for (let deadline; ; await client.pause(POLL_MS)) {
     // The events go first, so that later loads cannot save another snapshot of them.
     const replies = [await send(stream)];
@@ -29,15 +30,16 @@ export async function erase({ client, key }: Scope, stream: string, options: { r
       const problem = `failed to erase corrupt events of stream '${stream}'`;
       throw new Unavailable(`${problem}: repair the data, and repeat the call`, { code: "READERR" });
     }
-    if (!replies.some((reply) => reply.pending)) {
-      // Repeating the command would not erase what these entries count.
+    deadline ??= performance.now() + client.timeout;
+    const isLate = performance.now() >= deadline;
+    // Each command looks for streams of the same name again, so a retry can finish that check.
+    if (!replies.some((reply) => reply.pending || (reply.unchecked_partitions && !isLate))) {
       for (const reply of replies.filter((it) => it.skipped || it.other_streams || it.unchecked_partitions)) {
         client.logger.warn(`data of stream '${stream}' may remain; see the reply of EERASE`, reply);
       }
       return;
     }
-    deadline ??= performance.now() + client.timeout;
-    if (performance.now() >= deadline) {
+    if (isLate) {
       const problem = `stream '${stream}' reads as erased, but the files of a node may still hold its content`;
       throw new Unavailable(`${problem}: check that all nodes are up, and repeat the call`);
     }

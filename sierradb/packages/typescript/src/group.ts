@@ -135,7 +135,10 @@ export class Group<E extends AnyEvent = AnyEvent> {
     const partitions = (await this.parked()).filter((each) => each.stream === stream).map((each) => each.partition);
     check(!skip.length || partitions.length < 2, `'${stream}' is parked in partitions ${partitions}: use EGROUP RETRY`);
     let count = 0;
-    for (const partition of partitions) count += await this.#send<number>("RETRY", partition, stream, ...skip);
+    for (const partition of partitions) {
+      const words = ["EGROUP", "RETRY", this.name, partition, stream, ...skip];
+      count += await this.#client.request<number>(words, { target: partition });
+    }
     return count;
   }
 
@@ -143,7 +146,8 @@ export class Group<E extends AnyEvent = AnyEvent> {
     for (;;) {
       const timeout = Math.max(0, Math.ceil(deadline - performance.now()));
       const block = Math.min(timeout, limits.BLOCK_MS);
-      if (await this.#client.request(["EGROUP", "WAIT", this.name, partition, sequence, block], { block, timeout })) return;
+      const words = ["EGROUP", "WAIT", this.name, partition, sequence, block];
+      if (await this.#client.request(words, { target: partition, block, timeout })) return;
       const parked = (await this.parked()).find((each) => each.partition === partition && each.stream === stream);
       if (parked && parked.sequence <= sequence && !parked.retrying) {
         const problem = `group '${this.name}' has parked stream '${stream}' (${parked.reason})`;

@@ -17,6 +17,16 @@ export const IDLE_CONNECTIONS_MAX = 64;
 // Further requests of the same turn of the event loop take another connection.
 export const PIPELINE_MAX = 32;
 
+// Each node is asked for its buckets this often. A leader that fails is avoided for as long.
+export const LAYOUT_INTERVAL_MS = 5000;
+// Requests look for due polls at most this often, which limits the polls after errors.
+export const LAYOUT_CHECK_MS = 500;
+// A node that takes longer to answer counts as down until it does.
+export const LAYOUT_OVERDUE_MS = 1000;
+// After an idle period, requests wait this long to learn their leader, and are then forwarded.
+export const LAYOUT_WAIT_MS = 100;
+export const LAYOUT_WAIT_STEP_MS = 1;
+
 // A blocking read is sent again after this time, which shows that the server is alive.
 export const BLOCK_MS = 2000;
 // The same for a worker. An idle worker stops within this time.
@@ -32,6 +42,7 @@ export const PAGE_EVENTS = 500;
 export const SNAPSHOT_INTERVAL = 100;
 export const STREAM_BYTES_MAX = 255;
 export const WRITE_ID_BYTES_MAX = 255;
+export const CONDITIONS_MAX = 64;
 
 // After this many repeated decisions, transact throws the last conflict.
 export const CONFLICT_RETRIES_MAX = 10;

@@ -16,16 +16,19 @@ export type Text = string | Buffer;
 
 export class Link {
   readonly #redis;
+  // node-redis does not destroy a socket that is still connecting, which would keep the process alive.
+  readonly #closing = new AbortController();
   #timer?: NodeJS.Timeout;
   #closedBecause?: string;
 
   constructor(readonly address: Address, connectTimeout: number) {
+    // A silent reconnect would skip the check of the database id.
+    const socket = { ...address.socket, connectTimeout, reconnectStrategy: false, signal: this.#closing.signal } as const;
     this.#redis = createClient({
       RESP: 3,
       username: address.username,
       password: address.password,
-      // A silent reconnect would skip the check of the database id.
-      socket: { ...address.socket, connectTimeout, reconnectStrategy: false },
+      socket,
       disableOfflineQueue: true,
       // These two would send commands that a limited user is denied.
       disableClientInfo: true,
@@ -74,6 +77,7 @@ export class Link {
     this.#closedBecause ??= reason;
     this.keep();
     this.#redis.destroy();
+    this.#closing.abort();
   }
 
   #describe(error: unknown): string {

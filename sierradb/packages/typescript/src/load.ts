@@ -51,10 +51,11 @@ async function replay<S, E extends AnyEvent>(
 ): Promise<Snapshot<S> | undefined> {
   let { state, version, eventId }: Snapshot<S> = start ?? { state: model.initial(), version: -1 };
   const fields = model.snapshot === undefined ? FIELDS : FIELDS_WITH_ID;
+  const options = { target: key ?? stream };
   for (; ; start = undefined) {
     const first = start ? version : version + 1;
     const words = ["ESCAN", stream, first, "+", ...keyWords(key), "COUNT", limits.PAGE_EVENTS, ...fields];
-    const { events, trimmed = 0, has_more } = await client.request<Page<[Text, Buffer | null, Text?]>>(words);
+    const { events, trimmed = 0, has_more } = await client.request<Page<[Text, Buffer | null, Text?]>>(words, options);
     if (trimmed > (start ? 1 : 0)) {
       throw new Removed(`stream '${stream}' has trimmed events that no usable snapshot covers: ${IF_REMOVED}`, { stream });
     }
@@ -83,7 +84,8 @@ async function readSnapshots<S>({ client, key }: Scope, stream: string, schema: 
   if (Buffer.byteLength(stream) > limits.STREAM_BYTES_MAX) return undefined;
   let page: Page<[number, Text, Buffer | null, Buffer | null]>;
   try {
-    page = await client.request(["ESCAN", stream, "+", "-", ...keyWords(key), "COUNT", "1", ...SNAPSHOT_FIELDS]);
+    const words = ["ESCAN", stream, "+", "-", ...keyWords(key), "COUNT", "1", ...SNAPSHOT_FIELDS];
+    page = await client.request(words, { target: key ?? stream });
   } catch (error) {
     if (!(error instanceof Denied)) throw error;
     debug("loading without a snapshot: %s", error.message);

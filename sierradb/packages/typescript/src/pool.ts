@@ -7,12 +7,14 @@ import type { Address } from "./address.js";
 import { Closed, DatabaseChanged, Invalid, Unavailable } from "./errors.js";
 import * as limits from "./limits.js";
 import { Link } from "./link.js";
+import { Router, type LayoutReply } from "./router.js";
 
 /** A node is too old. During an upgrade, another node can be new enough. */
 export class Unsupported extends Invalid {}
 
 export interface Demand {
   deadline: number;
+  leader: Address | undefined;
   /** How long the server may wait before it replies. */
   block: number;
   /** A worker is exempt from the limits, so that busy handlers cannot cost it a lease. */
@@ -28,46 +30,47 @@ interface Loan {
   ready?: Promise<Link>;
 }
 
+/** The requests for one leader, or for none. They have their own slots, so that a frozen node cannot occupy all. */
+interface Queue {
+  slots: Slots;
+  shared?: Loan;
+}
+
 export class Pool {
+  readonly router: Router;
+  /** The connection that was used last is at the end. */
   readonly #idle: Link[] = [];
-  readonly #slots = new Slots(limits.CONNECTIONS_MAX);
+  readonly #polling = new Set<Link>();
+  readonly #queues = new Map<Address | undefined, Queue>();
   readonly #blockingSlots = new Slots(limits.BLOCKING_CONNECTIONS_MAX);
-  // Every node serves every key, and using one node keeps causes before their effects.
-  #current = 0;
-  #shared?: Loan;
   #isClosed = false;
 
-  constructor(readonly addresses: readonly Address[], readonly attemptTimeout: number, public databaseId: string) {}
+  constructor(readonly addresses: readonly Address[], readonly attemptTimeout: number, public databaseId: string) {
+    this.router = new Router(addresses, (address) => this.#askLeads(address));
+    for (const leader of [undefined, ...addresses]) this.#queues.set(leader, { slots: new Slots(limits.CONNECTIONS_MAX) });
+  }
 
   /** The caller must await `ready` unless `link` is set, and call `giveBack` whatever happens. */
   borrow(demand: Demand): Loan {
     const { use, block } = demand;
-    if (use === "shared" && this.#shared?.users && this.#shared.users < limits.PIPELINE_MAX) {
-      this.#shared.users++;
-      return this.#shared;
+    const queue = this.#queues.get(demand.leader)!;
+    if (use === "shared" && queue.shared?.users && queue.shared.users < limits.PIPELINE_MAX) {
+      queue.shared.users++;
+      return queue.shared;
     }
-    const loan: Loan = { users: 1, slots: use === "worker" ? undefined : block ? this.#blockingSlots : this.#slots };
+    const loan: Loan = { users: 1, slots: use === "worker" ? undefined : block ? this.#blockingSlots : queue.slots };
     loan.ready = this.#connect(loan, demand);
     if (use === "shared") {
-      this.#shared = loan;
-      setImmediate(() => (this.#shared = undefined));
+      queue.shared = loan;
+      setImmediate(() => (queue.shared = undefined));
     }
     return loan;
   }
 
   giveBack(loan: Loan): void {
     if (--loan.users > 0 || !loan.address) return;
-    if (loan.link?.isOpen && !this.#isClosed && this.#idle.length < limits.IDLE_CONNECTIONS_MAX) {
-      loan.link.keep();
-      this.#idle.push(loan.link);
-    } else {
-      loan.link?.close();
-    }
+    if (loan.link) this.#keep(loan.link);
     loan.slots?.release();
-  }
-
-  failOver(failed: Address | undefined): void {
-    if (this.addresses[this.#current] === failed) this.#current = (this.#current + 1) % this.addresses.length;
   }
 
   checkOpen(): void {
@@ -77,26 +80,59 @@ export class Pool {
   close(): void {
     this.#isClosed = true;
     this.closeIdle();
+    for (const link of this.#polling) link.close();
   }
 
   closeIdle(): void {
     for (const link of this.#idle.splice(0)) link.close();
   }
 
-  async #connect(loan: Loan, { deadline, block }: Demand): Promise<Link> {
+  #keep(link: Link): void {
+    if (!link.isOpen || this.#isClosed) return link.close();
+    link.keep();
+    if (this.#idle.push(link) > limits.IDLE_CONNECTIONS_MAX) this.#idle.shift()!.close();
+  }
+
+  #takeIdle(address: Address): Link | undefined {
+    for (let index = this.#idle.length - 1; index >= 0; index--) {
+      const link = this.#idle[index]!;
+      if (link.address !== address && this.router.layout) continue;
+      this.#idle.splice(index, 1);
+      if (link.address === address && link.isOpen) return link;
+      link.close();
+    }
+    return undefined;
+  }
+
+  async #askLeads(address: Address): Promise<number[]> {
+    const link = this.#takeIdle(address) ?? new Link(address, this.attemptTimeout);
+    this.#polling.add(link);
+    try {
+      if (!link.isOpen) await this.#open(link);
+      link.expireIn(this.attemptTimeout);
+      return (await link.send<LayoutReply>(["HELLO", "3", "LAYOUT"])).leads;
+    } catch (error) {
+      // A firewall may have dropped the idle connections too.
+      for (let idle; (idle = this.#takeIdle(address)); ) idle.close();
+      throw error;
+    } finally {
+      this.#polling.delete(link);
+      this.#keep(link);
+    }
+  }
+
+  async #connect(loan: Loan, { deadline, block, leader }: Demand): Promise<Link> {
     const waiting = loan.slots?.acquire(deadline);
     if (waiting) await waiting;
-    const address = (loan.address = this.addresses[this.#current]!);
+    const address = (loan.address = this.router.choose(leader));
     this.checkOpen();
-    let link;
-    while ((link = this.#idle.pop()) && !(link.address === address && link.isOpen)) link.close();
-    loan.link = link ?? (await this.#open(address));
+    loan.link = this.#takeIdle(address) ?? (await this.#open(new Link(address, this.attemptTimeout)));
     loan.link.expireIn(this.attemptTimeout + block);
     return loan.link;
   }
 
-  async #open(address: Address): Promise<Link> {
-    const link = new Link(address, this.attemptTimeout);
+  async #open(link: Link): Promise<Link> {
+    const { address } = link;
     try {
       link.expireIn(this.attemptTimeout);
       const { server, version, database_id } = await link.open();
@@ -109,7 +145,6 @@ export class Pool {
       }
       this.databaseId ||= `${database_id}`;
       if (this.databaseId !== `${database_id}`) {
-        this.failOver(address);
         throw new DatabaseChanged(
           `${address.name} has database ${database_id}, not ${this.databaseId}: check the address, ` +
             "or after a restore rebuild what was derived from the events and connect again",

@@ -87,25 +87,27 @@ export function read({ client, key }: Scope, stream: string, options: ReadOption
   checkOptions(options, ["start", ...OPTIONS]);
   const { start, backward, follow, signal } = options;
   check(start === undefined || isCount(start), "start must be a version");
+  const target = key ?? stream;
   let next = start ?? (backward ? "+" : 0);
   let partitionKey: Word[] | null = key ? null : [];
 
   async function waitForEvent(): Promise<unknown> {
     // EREAD needs the UUID of a key, which the server reveals once the stream exists.
     if (!partitionKey) {
-      const info = await client.request<{ partition_key: Text } | null>(["ESINFO", stream, ...keyWords(key)], { signal });
+      const words = ["ESINFO", stream, ...keyWords(key)];
+      const info = await client.request<{ partition_key: Text } | null>(words, { target, signal });
       partitionKey = info && ["PARTITION_KEY", info.partition_key];
     }
     if (!partitionKey || EREAD_KEYWORD.test(stream)) return client.pause(POLL_MS, signal);
     const words = ["EREAD", "STREAMS", stream, ...partitionKey, "FROM", next, "COUNT", 1, "BLOCK", BLOCK_MS];
-    return client.request(words, { block: BLOCK_MS, signal });
+    return client.request(words, { target, block: BLOCK_MS, signal });
   }
 
   return new Reader(client, options, async ({ isAtEnd }) => {
     if (isAtEnd) await waitForEvent();
     const span = backward ? ["-", next, "REV"] : [next, "+"];
     const words = ["ESCAN", stream, ...span, ...keyWords(key), "COUNT", PAGE_EVENTS, ...FIELDS];
-    const page = await client.request<Page<Row>>(words, { signal });
+    const page = await client.request<Page<Row>>(words, { target, signal });
     check(
       !follow || page.ahead === undefined,
       `the next version of stream '${stream}' is ${page.ahead}, so following it from ${next} would skip events: ` +

@@ -22,7 +22,7 @@ export async function connect<E extends AnyEvent = AnyEvent>(
   const client = new Client(addresses, options);
   await loadTracing();
   try {
-    await client.request(["HELLO", 3]); // Unlike PING, it needs no permission.
+    await client.open();
   } catch (error) {
     await client.close();
     throw error;

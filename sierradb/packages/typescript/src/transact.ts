@@ -107,8 +107,15 @@ class Decision {
   }
 
   async commit(id: string): Promise<Receipt> {
-    if (this.forbidden.size) await this.#searchKey();
+    if (this.forbidden.size) this.#searchKey();
     const conditions = new Map([...this.#queries, ...this.forbidden]);
+    const count = this.#versions.size + conditions.size;
+    if (count > limits.CONDITIONS_MAX) {
+      throw new Invalid(
+        `the transaction has ${count} conditions, one for each loaded stream and distinct filter, ` +
+          `but the limit is ${limits.CONDITIONS_MAX}: split it, or replace several loads with one query`,
+      );
+    }
     const checks = [...conditions.values()].flatMap(({ words, start }) => ["CHECK", ...words, "FROM", start]);
     return write(this.scope, { id, expected: this.#versions, checks, events: this.events });
   }
@@ -117,7 +124,8 @@ class Decision {
   async findChange(): Promise<Conflict | undefined> {
     const { client, key } = this.scope;
     for (const [stream, expected] of this.#versions) {
-      const actual = (await client.request<number | null>(["ESVER", stream, ...keyWords(key)])) ?? "empty";
+      const words = ["ESVER", stream, ...keyWords(key)];
+      const actual = (await client.request<number | null>(words, { target: key ?? stream })) ?? "empty";
       if (actual !== expected) {
         return new Conflict(`stream '${stream}' has changed during the decision`, { stream, expected, actual });
       }
@@ -174,20 +182,20 @@ class Decision {
 
   async #search({ words, start }: Condition): Promise<{ events: Event[]; next: number }> {
     const { client } = this.scope;
-    const key = await this.#searchKey();
+    const key = this.#searchKey();
     const pages = [];
     for (let next = start; ; ) {
       const request = ["EREAD", "KEY", key, "FROM", next, ...words, "COUNT", limits.PAGE_EVENTS];
-      const page = await client.request<Page<EventMap> & { next: Record<string, number> }>(request);
+      const page = await client.request<Page<EventMap> & { next: Record<string, number> }>(request, { target: key });
       pages.push(decodeMaps(client.codec, page.events));
       next = Object.values(page.next)[0]!;
       if (!page.has_more) return { events: pages.flat(), next };
     }
   }
 
-  async #searchKey(): Promise<string> {
+  #searchKey(): string {
     check(
-      this.scope.key ?? (await this.scope.client.isSingle()),
+      this.scope.key ?? this.scope.client.isSingle,
       "query and requireNone search one key: use a database created with --key-rule single, " +
         "or store.keyed(name) for new streams. Existing streams keep their key, and load as empty under another one",
     );

@@ -123,6 +123,8 @@ export interface ConnectOptions<E extends AnyEvent = AnyEvent> {
   databaseId?: string;
   /** For how many milliseconds each request is retried, 30,000 by default. */
   timeout?: number;
+  /** Whether requests go to the node that leads their bucket. It is the default under the key rule `single`. */
+  route?: boolean;
   /** Gets the failures of handlers, workers and snapshots. The default is `console`. */
   logger?: Logger;
 }

@@ -115,7 +115,7 @@ async function consume(context: Context): Promise<void> {
     try {
       lease ??= (await send<{ lease: number }>(context, "INFO", [])).lease;
       const sentAt = performance.now();
-      const batch = await send<Batch | null>(context, "READ", words, limits.WORKER_BLOCK_MS);
+      const batch = await send<Batch | null>(context, "READ", words, { block: limits.WORKER_BLOCK_MS });
       if (!batch) continue;
       context.client.observe(batch.position?.toString());
       const delivery: Delivery = new Delivery(context, batch, lease, sentAt);
@@ -232,12 +232,15 @@ class Delivery {
   }
 
   #send(subcommand: string, words: Word[]): Promise<unknown> {
-    return send(this.context, subcommand, [this.batch.partition, this.batch.delivery, ...words]);
+    const { partition, delivery } = this.batch;
+    return send(this.context, subcommand, [partition, delivery, ...words], { target: partition });
   }
 }
 
-function send<T>({ client, group, signal }: Context, subcommand: string, words: Word[], block = 0): Promise<T> {
-  return client.request(["EGROUP", subcommand, group, ...words], { block, signal, isWorker: true });
+function send<T>(
+  { client, group, signal }: Context, subcommand: string, words: Word[], options: { block?: number; target?: number } = {},
+): Promise<T> {
+  return client.request(["EGROUP", subcommand, group, ...words], { ...options, signal, isWorker: true });
 }
 
 /** Whether an error ends only the delivery, and not the worker. */

@@ -57,7 +57,8 @@ export function write({ client, key }: Scope, request: Write): Promise<Receipt> 
   // connection, so in a pipeline each would wait for the fsync of the one before it.
   const isAlone = key !== undefined &&
     (events.some(({ stream }) => !expected?.has(stream)) || [...(expected?.values() ?? [])].includes("empty"));
-  return client.request<WriteReply>(words, { writeId: id, timeout, isAlone }).then((reply) => toReceipt(client, id, reply));
+  const options = { target: key ?? events[0]!.stream, writeId: id, timeout, isAlone };
+  return client.request<WriteReply>(words, options).then((reply) => toReceipt(client, id, reply));
 }
 
 export async function append(
@@ -95,7 +96,7 @@ export async function written(client: Client, key: string | undefined, id: strin
 
 async function find(client: Client, key: string | undefined, id: string): Promise<WriteReply | null> {
   try {
-    return await client.request(["EWRITTEN", id, ...keyWords(key), "WITHPOSITION"]);
+    return await client.request(["EWRITTEN", id, ...keyWords(key), "WITHPOSITION"], { target: key });
   } catch (error) {
     if (key !== undefined || !(error instanceof Invalid)) throw error;
     const hint = "Unless the key rule is single, pass `stream` or use store.keyed(name)";
@@ -109,7 +110,8 @@ async function hasEvents({ client, key }: Scope, stream: string, reply: WriteRep
   const first = stored[0]!.stream_version;
   for (let count = 0; count < events.length; ) {
     const span = [first + count, first + events.length - 1];
-    const page = await client.request<Page<Row>>(["ESCAN", stream, ...span, ...keyWords(key), ...FIELDS]);
+    const words = ["ESCAN", stream, ...span, ...keyWords(key), ...FIELDS];
+    const page = await client.request<Page<Row>>(words, { target: key ?? stream });
     if (page.trimmed || !(page.events.length || page.has_more)) return false;
     for (const row of page.events) if (!isSame(client.codec, row, events[count++]!)) return false;
   }

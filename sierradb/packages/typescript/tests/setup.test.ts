@@ -2,7 +2,9 @@
 
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
+import { once } from "node:events";
 import { cpSync, mkdirSync, mkdtempSync, readdirSync, readFileSync, rmSync, symlinkSync } from "node:fs";
+import { createServer, type AddressInfo } from "node:net";
 import { tmpdir } from "node:os";
 import { join, resolve } from "node:path";
 import { after, test } from "node:test";
@@ -26,6 +28,21 @@ test("the bank prints its statements, and leaves no timer after close", async ()
   const program = `process.argv[2] = "${server.address}";\n${readFileSync("build/examples/bank.js", "utf8")}`;
   const printed = outputOf(`${program}console.log(process.getActiveResourcesInfo().includes("Timeout"));`);
   assert.equal(printed, "account-ada 100\naccount-ada 30\naccount-bob 30\nfalse\n");
+});
+
+test("a routing store skips frozen nodes and other databases, and its polls end when it closes", async () => {
+  await using server = await startServer({ keyRule: "single" });
+  await using other = await startServer();
+  const listener = createServer((socket) => socket.destroy()).listen(0, "127.0.0.1").unref();
+  await once(listener, "listening");
+  // This process accepts nothing while the program runs. With TLS, the socket therefore never finishes connecting.
+  const frozen = `127.0.0.1:${(listener.address() as AddressInfo).port}`;
+  const addresses = JSON.stringify([server.address, other.address, frozen, `rediss://${frozen}`]);
+  const program = `const store = await (await import("sierradb")).connect(${addresses}, { timeout: 3_600_000 });
+    for (let count = 0; count < 20; count++) await store.append("a", { type: "Opened", data: {} });
+    console.log(await store.call("ESVER", "a"));
+    await store.close();`;
+  assert.equal(outputOf(program), "19\n");
 });
 
 test("the README prints the balance", () => {

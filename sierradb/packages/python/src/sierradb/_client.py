@@ -32,9 +32,11 @@ from ._errors import (
     from_reply,
 )
 from ._options import Address, Options, parse_addresses
+from ._router import Layout, Router, Target
 from ._runtime import Check, Link, Runtime
 from ._values import Word, check_names, check_seconds
 
+_HELLO_LAYOUT = ("HELLO", 3, "LAYOUT")
 _FAILURES = (exceptions.RedisError, OSError)
 # DECRYPT_ERROR means a wrong signature, for example from an old CA with the same name.
 _REFUSED_CERTIFICATE = re.compile(r"ALERT_\w*(CERTIFICATE|UNKNOWN_CA|DECRYPT_ERROR)")
@@ -66,30 +68,41 @@ class Client:
         if not self.timeout:
             raise Invalid("timeout must be more than 0 seconds")
         self._addresses = parse_addresses(addresses, options)
-        self._address = self._addresses[0]
-        self._is_single: bool | None = None
+        self._route = options.get("route")
+        if not isinstance(self._route, bool | None):
+            raise Invalid(f"route must be True or False, not {self._route!r}")
+        self._router = Router(runtime, self._addresses)
+        self.is_single = False
         self.accepts_workers = True
         self._is_closed = False
         self._reset_pool()
 
     def _reset_pool(self) -> None:
         """Also runs after a fork. redis-py does not shut down sockets of the parent process."""
-        self._idle: list[Link] = []
-        self._slots = self.runtime.slots(limits.CONNECTIONS_MAX)
+        self._router.reset()
+        self._idle: dict[Address, list[Link]] = {address: [] for address in self._addresses}
+        # Each leader has its own slots, so that a frozen node cannot occupy all of them.
+        leaders: list[Address | None] = [None, *self._addresses]
+        self._slots = {leader: self.runtime.slots(limits.CONNECTIONS_MAX) for leader in leaders}
         self._blocking_slots = self.runtime.slots(limits.BLOCKING_CONNECTIONS_MAX)
         self._lock = threading.RLock()  # never held across an await
         self._pid = os.getpid()
 
     async def open(self) -> None:
-        await self.request(("HELLO", 3))  # unlike PING, it needs no permission
+        layout = Layout(await self.request(_HELLO_LAYOUT))
+        self.is_single = layout.is_single
+        if len(self._addresses) > 1 and (self.is_single if self._route is None else self._route):
+            self._router.layout = layout
 
     async def close(self) -> None:
         self._is_closed = True
+        await self._router.close()
         await self._close_idle()
 
-    async def _close_idle(self) -> None:
-        while link := self._take_idle():
-            await link.close()
+    async def _close_idle(self, keep: Address | None = None) -> None:
+        for address in self._addresses:
+            while address is not keep and (link := self._take_idle(address)):
+                await link.close()
 
     def check_open(self) -> None:
         if self._is_closed:
@@ -100,20 +113,6 @@ class Client:
         with self._lock:
             if position > self.position:
                 self.position = position
-
-    async def is_single(self) -> bool:
-        """Whether the key rule is known to be `single`."""
-        if self._is_single is None:
-            try:
-                self._is_single = b"\nkey_rule:single\r" in await self.request(("INFO", "server"))
-            except Denied as error:
-                message = (
-                    f"failed to read the key rule ({error}): "
-                    "grant the user +info. A keyed store does not need it, "
-                    "but existing streams keep their key"
-                )
-                raise Denied(message, code=error.code) from None
-        return self._is_single
 
     async def pause(self, seconds: float, check: Check | None = None) -> None:
         deadline = time.monotonic() + seconds
@@ -132,7 +131,7 @@ class Client:
     async def request(
         self,
         words: Sequence[Word],
-        key: str | None = None,
+        target: Target = None,
         *,
         write_id: str | None = None,
         once: bool = False,
@@ -142,25 +141,29 @@ class Client:
     ) -> Any:
         """Sends a request until it gets a final reply, or with `once` until it has been sent.
 
-        `key` is the key or stream that it addresses, and `block` is the time for which the server
-        may wait. A `worker` can end the retries, and is exempt from the limits on connections, so
-        that busy handlers cannot cost it a lease.
+        `block` is the time for which the server may wait. A `worker` can end the retries, and is
+        exempt from the limits on connections, so that busy handlers cannot cost it a lease.
         """
         if self._pid != os.getpid():
             self._reset_pool()
         timeout = self.timeout if timeout is None else timeout
         deadline = time.monotonic() + timeout
-        slots = None if worker else self._blocking_slots if block else self._slots
+        router = self._router
         unsupported: set[Address] = set()
         may_be_stored = False
         failures = 0
         try:
             while True:
+                leader = None
+                if router.layout:
+                    router.refresh(self._ask_leads)
+                    leader = None if failures else await router.leader(target)
+                slots = None if worker else self._blocking_slots if block else self._slots[leader]
                 if slots and not await slots.acquire(max(0, deadline - time.monotonic())):
                     raise Unavailable("all connections stayed busy: send fewer requests at once")
                 link = None
                 try:
-                    address = self._choose(key)
+                    address = router.choose(leader)
                     self.check_open()
                     link = await self._connect(address)
                     return await self._exchange(link, words, block)
@@ -169,13 +172,19 @@ class Client:
                     if len(unsupported) == len(self._addresses):
                         raise Invalid(str(error)) from None
                     failure: Error = error
+                except (DatabaseChanged, Denied, Invalid) as error:
+                    if link or not router.skip(address):
+                        if isinstance(error, DatabaseChanged):
+                            router.fail_over(address, leader)
+                        raise
+                    failure = error
                 except (Unavailable, OutcomeUnknown) as error:
                     may_be_stored |= isinstance(error, OutcomeUnknown)
                     failure = error
                 finally:
                     if slots:
                         slots.release()
-                self._fail_over(address)
+                router.fail_over(address, leader)
                 if link and failure.code is None:
                     # If a firewall has dropped them too, each would cost a third of the timeout.
                     await self._close_idle()
@@ -196,28 +205,31 @@ class Client:
             message = f"the write may have been stored ({error}): repeat it with id={write_id!r}"
             raise OutcomeUnknown(message, id=write_id, code=error.code) from error
 
-    def _choose(self, key: str | None) -> Address:
-        """Every node serves every key, and using one node keeps causes before their effects."""
-        return self._address
-
-    def _fail_over(self, failed: Address) -> None:
-        if self._address is failed:
-            index = self._addresses.index(failed) + 1
-            self._address = self._addresses[index % len(self._addresses)]
-
-    def _take_idle(self) -> Link | None:
+    async def _ask_leads(self, address: Address) -> list[int] | None:
         try:
-            return self._idle.pop()
+            hello = await self._exchange(await self._connect(address), _HELLO_LAYOUT, 0)
+            return list(hello[b"leads"])
+        except Exception as error:
+            log.info("failed to ask %s for its buckets: %s", address.name, error)
+            while link := self._take_idle(address):  # a firewall may have dropped them too
+                await link.close()
+            return None
+
+    def _take_idle(self, address: Address) -> Link | None:
+        try:
+            return self._idle[address].pop()
         except IndexError:
             return None
 
     async def _connect(self, address: Address) -> Link:
-        while link := self._take_idle():
+        while link := self._take_idle(address):
             # A write on a connection that the server has closed would have an unknown outcome.
             with suppress(*_FAILURES):
-                if link.address is address and not await link.has_input():
+                if not await link.has_input():
                     return link
             await link.close()
+        if not self._router.layout:
+            await self._close_idle(keep=address)
         link = self.runtime.link(address, self.timeout / limits.ATTEMPTS_PER_TIMEOUT)
         try:
             await link.open()
@@ -242,7 +254,6 @@ class Client:
         found = hello[b"database_id"].decode()
         self.database_id = self.database_id or found
         if found != self.database_id:
-            self._fail_over(address)
             raise DatabaseChanged(
                 f"{address.name} has database {found}, not {self.database_id}: check the address, "
                 "or after a restore rebuild what was derived from the events and connect again"
@@ -263,10 +274,14 @@ class Client:
             is_reusable = isinstance(error, exceptions.ResponseError) and error.status_code != "ERR"
             raise _translate(error, link.address, OutcomeUnknown) from None
         finally:
-            if is_reusable and len(self._idle) < limits.IDLE_CONNECTIONS_MAX:
-                self._idle.append(link)
+            if is_reusable:
+                self._idle[link.address].append(link)
                 if self._is_closed:
-                    await self.close()
+                    await self._close_idle()
+                elif sum(map(len, self._idle.values())) > limits.IDLE_CONNECTIONS_MAX:
+                    # The connections to a former leader must make room for those to the new one.
+                    with suppress(IndexError):
+                        await max(self._idle.values(), key=len).pop(0).close()
             else:
                 await link.close()
 

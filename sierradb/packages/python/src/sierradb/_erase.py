@@ -8,7 +8,7 @@ from ._client import Client, log
 from ._errors import Denied, NotFound, Unavailable
 from ._events import SNAPSHOT_PREFIX, check_stream, key_words
 
-# Repeating the command would not erase what these entries of its reply count.
+# These entries of the last reply mean that data may remain.
 _REMAINDERS = (b"skipped", b"other_streams", b"unchecked_partitions")
 
 
@@ -41,10 +41,14 @@ async def erase(client: Client, key: str | None, stream: str, reason: str | None
                 "repair the data, and repeat the call",
                 code="READERR",
             )
-        if not any(reply[b"pending"] for reply in replies):
+        is_pending = any(reply[b"pending"] for reply in replies)
+        # Each command looks for streams of the same name again, so a retry can finish that check.
+        if not is_pending and not any(b"unchecked_partitions" in reply for reply in replies):
             break
         deadline = deadline or time.monotonic() + client.timeout
         if time.monotonic() >= deadline:
+            if not is_pending:
+                break
             raise Unavailable(
                 f"stream {stream!r} reads as erased, but the files of a node may still hold its "
                 "content: check that all nodes are up, and repeat the call"

@@ -126,11 +126,15 @@ class GroupCommands:
             if start is not None:
                 raise Invalid("start is a version of one stream: name that stream too")
             return int(await self._send("RETRY"))
-        skip = () if start is None else ("FROM", start)
+        skip: tuple[Word, ...] = () if start is None else ("FROM", start)
         partitions = [each.partition for each in await self.parked() if each.stream == stream]
         if skip and len(partitions) > 1:
             raise Invalid(f"{stream!r} is parked in partitions {partitions}: use EGROUP RETRY")
-        return sum([int(await self._send("RETRY", each, stream, *skip)) for each in partitions])
+        count = 0
+        for partition in partitions:
+            words: list[Word] = ["EGROUP", "RETRY", self.name, partition, stream, *skip]
+            count += await self.client.request(words, partition)
+        return count
 
     async def wait(self, receipt: Receipt, timeout: float) -> None:
         deadline = time.monotonic() + check_seconds("timeout", timeout)
@@ -143,7 +147,7 @@ class GroupCommands:
             left = max(0, deadline - time.monotonic())
             block = min(left, limits.BLOCK_SECONDS)
             words = ("EGROUP", "WAIT", self.name, partition, sequence, math.ceil(block * 1000))
-            if await self.client.request(words, block=block, timeout=left):
+            if await self.client.request(words, partition, block=block, timeout=left):
                 return
             for each in await self.parked():
                 is_same_stream = (each.partition, each.stream) == (partition, stream)

@@ -14,6 +14,16 @@ CONNECTIONS_MAX = 32
 BLOCKING_CONNECTIONS_MAX = 256
 IDLE_CONNECTIONS_MAX = 64
 
+# Each node is asked for its buckets this often. A leader that fails is avoided for as long.
+LAYOUT_INTERVAL_SECONDS = 5.0
+# Requests look for due polls at most this often, which limits the polls after errors.
+LAYOUT_CHECK_SECONDS = 0.5
+# A node that takes longer to answer counts as down until it does.
+LAYOUT_OVERDUE_SECONDS = 1.0
+# After an idle period, requests wait this long to learn their leader, and are then forwarded.
+LAYOUT_WAIT_SECONDS = 0.1
+LAYOUT_WAIT_STEP_SECONDS = 0.001
+
 # A blocking read is sent again after this time, which shows that the server is alive.
 BLOCK_SECONDS = 2.0
 # The same for a worker. An idle worker stops within about this time.
@@ -29,6 +39,7 @@ PAGE_EVENTS = 500
 SNAPSHOT_INTERVAL = 100
 STREAM_BYTES_MAX = 255
 WRITE_ID_BYTES_MAX = 255
+CONDITIONS_MAX = 64
 VERSION_MAX = 2**63 - 1
 
 # After this many repeated decisions, transact raises the last conflict.

@@ -28,6 +28,7 @@ class Options(TypedDict, total=False):
     key_file: str | os.PathLike[str] | None
     database_id: str | None
     timeout: float
+    route: bool | None
 
 
 @dataclass(frozen=True, eq=False)

@@ -27,6 +27,7 @@ from ._options import Address
 T = TypeVar("T")
 Check = Callable[[], None]
 """Raises an exception if the caller should stop waiting."""
+Cancel = Callable[[], Coroutine[Any, Any, None]]
 
 
 class Unfinished(Invalid):
@@ -66,6 +67,9 @@ class Runtime(Protocol):
     def spawn(self, name: str, work: Coroutine[Any, Any, None]) -> Callable[[], bool]:
         """Starts a thread or task, and returns a function that tells whether it is running."""
 
+    def detach(self, name: str, work: Coroutine[Any, Any, None]) -> Cancel | None:
+        """Starts optional work whose result nobody waits for. Returns None if it cannot."""
+
     def check_callback(self, function: Callable[[Any], object]) -> None: ...
     async def invoke(self, function: Callable[[T], object], argument: T) -> None: ...
 
@@ -93,6 +97,17 @@ class Threads:
         thread = threading.Thread(target=run, args=(work,), name=name, daemon=True)
         thread.start()
         return thread.is_alive
+
+    def detach(self, name: str, work: Coroutine[Any, Any, None]) -> Cancel | None:
+        async def cancel() -> None:
+            """A thread cannot be interrupted. It ends at its socket's timeout, or at exit."""
+
+        try:
+            self.spawn(name, work)
+        except RuntimeError:  # there are too many threads, or the interpreter is shutting down
+            work.close()
+            return None
+        return cancel
 
     def check_callback(self, function: Callable[[Any], object]) -> None:
         _check_callback(function)
@@ -162,6 +177,15 @@ class Tasks:
     def spawn(self, name: str, work: Coroutine[Any, Any, None]) -> Callable[[], bool]:
         task = asyncio.create_task(work, name=name)
         return lambda: not task.done()
+
+    def detach(self, name: str, work: Coroutine[Any, Any, None]) -> Cancel | None:
+        task = asyncio.create_task(work, name=name)
+
+        async def cancel() -> None:
+            if task.cancel():
+                await asyncio.wait([task])
+
+        return cancel
 
     def check_callback(self, function: Callable[[Any], object]) -> None:
         _check_callback(function)

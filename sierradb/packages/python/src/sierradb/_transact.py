@@ -81,11 +81,18 @@ class Decision:
 
     async def commit(self, id: str) -> Receipt:
         if self.forbidden:
-            await self._search_key()
+            self._search_key()
+        filters = self._queries | dict.fromkeys(self.forbidden, 0)
+        if (count := len(self._versions) + len(filters)) > limits.CONDITIONS_MAX:
+            raise Invalid(
+                f"the transaction has {count} conditions, one for each loaded stream and distinct "
+                f"filter, but the limit is {limits.CONDITIONS_MAX}: "
+                "split it, or replace several loads with one query"
+            )
         checks: list[Word] = []
         for stream, version in self._versions.items():
             checks += (b"CHECK", b"STREAM", stream, version)
-        for alternative, start in (self._queries | dict.fromkeys(self.forbidden, 0)).items():
+        for alternative, start in filters.items():
             checks += (b"CHECK", *alternative, b"FROM", start)
         return await write(self._client, self._key, id, checks, self.events)
 
@@ -106,7 +113,7 @@ class Decision:
         return None
 
     async def _search(self, filter: Sequence[Word], start: int) -> tuple[list[Event], int]:
-        key = await self._search_key()
+        key = self._search_key()
         events: list[Event] = []
         while True:
             words = ("EREAD", "KEY", key, "FROM", start, *filter, "COUNT", limits.PAGE_EVENTS)
@@ -116,8 +123,8 @@ class Decision:
             if not page[b"has_more"]:
                 return events, start
 
-    async def _search_key(self) -> str:
-        if self._key is None and not await self._client.is_single():
+    def _search_key(self) -> str:
+        if self._key is None and not self._client.is_single:
             raise Invalid(
                 "query and require_none search one key: "
                 "use a database created with --key-rule single, "

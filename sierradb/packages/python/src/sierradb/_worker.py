@@ -237,7 +237,7 @@ class _Consumer:
     async def _renew(self, delivery: _Delivery) -> None:
         next, sent = delivery.next, time.monotonic()
         try:
-            await self._send("ACK", delivery.partition, delivery.number, next)
+            await self._report(delivery, "ACK", next)
         except (NotFound, Unavailable) as error:
             if not delivery.is_over:
                 self._abandon(delivery, error)
@@ -247,7 +247,7 @@ class _Consumer:
     async def _end(self, delivery: _Delivery, subcommand: str, *arguments: Word) -> None:
         delivery.is_over = True
         try:
-            await self._send(subcommand, delivery.partition, delivery.number, *arguments)
+            await self._report(delivery, subcommand, *arguments)
         except (NotFound, Unavailable, Closed) as error:
             self._abandon(delivery, error)
 
@@ -255,6 +255,11 @@ class _Consumer:
         delivery.is_over = True
         self._lease = None  # an update may have shortened it
         log.warning("a batch of group %s will be delivered again: %s", self._worker.group, cause)
+
+    async def _report(self, delivery: _Delivery, subcommand: str, *arguments: Word) -> None:
+        worker, partition = self._worker, delivery.partition
+        words = ("EGROUP", subcommand, worker.group, partition, delivery.number, *arguments)
+        await self._client.request(words, partition, worker=worker.check_running)
 
     async def _send(self, subcommand: str, *arguments: Word, block: float = 0) -> Any:
         words = ("EGROUP", subcommand, self._worker.group, *arguments)

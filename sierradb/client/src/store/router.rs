@@ -1,0 +1,264 @@
+//! Chooses the node of each attempt while routing is on. The manual's page on client packages explains the design.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::num::NonZeroU16;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use sierradb_protocol::reply::Fields;
+use sierradb_protocol::{KeyRule, PartitionId, Value};
+use tokio::task::AbortHandle;
+
+use super::error::Error;
+use super::limits::{LAYOUT_CHECK, LAYOUT_INTERVAL, LAYOUT_OVERDUE, LAYOUT_WAIT, LAYOUT_WAIT_STEP};
+use super::session::{lock, words};
+use crate::ambient::{self, Stopwatch};
+use crate::client::SierraClient;
+use crate::error::ClientError;
+
+/// What a request addresses.
+#[derive(Clone, Copy, Default)]
+pub(super) enum Target<'a> {
+    #[default]
+    Database,
+    /// A key, or a stream with its default key.
+    Name(&'a str),
+    Partition(PartitionId),
+}
+
+/// Maps names and partitions to buckets, as the server does.
+pub(super) struct Layout {
+    pub(super) key_rule: KeyRule,
+    partition_count: NonZeroU16,
+    bucket_count: NonZeroU16,
+}
+
+impl Layout {
+    pub(super) fn read(hello: &Value) -> Result<Self, Error> {
+        let fields = Fields::of(hello)?;
+        let count = |name| {
+            NonZeroU16::new(fields.get(name)?.number()?)
+                .ok_or_else(|| Error::invalid(format!("the server sent 0 as {name}")))
+        };
+        Ok(Self {
+            // A rule of a later release only causes forwarding.
+            key_rule: KeyRule::named(fields.get("key_rule")?.text()?).unwrap_or_default(),
+            partition_count: count("num_partitions")?,
+            bucket_count: count("num_buckets")?,
+        })
+    }
+
+    fn bucket(&self, target: Target<'_>) -> Option<u16> {
+        let of_name = |name: &str| {
+            PartitionId::of_key(self.key_rule.key_of(name.as_bytes()), self.partition_count.get())
+        };
+        let partition = match target {
+            Target::Name(name) => of_name(name),
+            Target::Partition(partition) => partition,
+            Target::Database if self.key_rule == KeyRule::Single => of_name(""),
+            Target::Database => return None,
+        };
+        Some(partition.get() % self.bucket_count)
+    }
+}
+
+pub(super) struct Router {
+    client: SierraClient,
+    layout: Layout,
+    reply_timeout: Duration,
+    table: Arc<Mutex<Table>>,
+}
+
+impl Router {
+    pub(super) fn new(client: SierraClient, layout: Layout, reply_timeout: Duration) -> Self {
+        let nodes = (0..client.node_count()).map(|_| Node::default()).collect();
+        let table = Arc::new(Mutex::new(Table { nodes, ..Table::default() }));
+        Self { client, layout, reply_timeout, table }
+    }
+
+    pub(super) fn close(&self) {
+        for poll in lock(&self.table).nodes.drain(..).filter_map(|it| it.poll) {
+            poll.abort();
+        }
+    }
+
+    /// Returns the node for a first attempt, unless the leader is unknown or has recently failed.
+    pub(super) async fn leader(&self, target: Target<'_>) -> Option<usize> {
+        let bucket = self.layout.bucket(target)?;
+        loop {
+            {
+                let mut table = lock(&self.table);
+                self.refresh(&mut table);
+                if let Some(leader) = table.leader(bucket) {
+                    let failed = table.nodes.get(leader)?.failed;
+                    return (age(failed) >= LAYOUT_INTERVAL).then_some(leader);
+                }
+                if age(table.woke) > LAYOUT_WAIT || !table.nodes.iter().any(Node::is_asking) {
+                    return None;
+                }
+            }
+            ambient::sleep(LAYOUT_WAIT_STEP).await;
+        }
+    }
+
+    /// Returns the node for any other attempt.
+    pub(super) fn fallback(&self) -> usize {
+        let mut table = lock(&self.table);
+        self.refresh(&mut table);
+        for _ in &table.nodes {
+            let current = self.client.current_node();
+            if table.nodes.get(current).is_some_and(|it| it.is_down) {
+                self.client.leave(current);
+            }
+        }
+        self.client.current_node()
+    }
+
+    pub(super) fn fail_over(&self, failed: usize, leader: Option<usize>) {
+        let mut table = lock(&self.table);
+        table.had_error = true;
+        if let Some(node) = leader.and_then(|it| table.nodes.get_mut(it)) {
+            node.failed = Some(Stopwatch::start());
+        }
+        self.client.leave(failed);
+    }
+
+    /// Gives up a node that fails the handshake. Returns whether another can take over.
+    pub(super) fn skip(&self, node: usize) -> bool {
+        let mut table = lock(&self.table);
+        table.record(node, None);
+        table.nodes.iter().any(|it| !it.is_down)
+    }
+
+    /// Starts the polls that are due.
+    fn refresh(&self, table: &mut Table) {
+        let elapsed = age(table.checked);
+        if elapsed < LAYOUT_CHECK {
+            return;
+        }
+        let now = Some(Stopwatch::start());
+        if elapsed > LAYOUT_INTERVAL {
+            table.claims.clear();
+            table.woke = now;
+        }
+        for index in 0..table.nodes.len() {
+            let node = table.nodes.get_mut(index).expect("the index is below the length");
+            if node.is_asking() {
+                if age(node.asked) > LAYOUT_OVERDUE {
+                    table.record(index, None);
+                }
+            } else if table.had_error || age(node.asked) >= LAYOUT_INTERVAL {
+                (node.asked, node.poll) = (now, Some(self.poll(index)));
+            }
+        }
+        (table.checked, table.had_error) = (now, false);
+    }
+
+    fn poll(&self, node: usize) -> AbortHandle {
+        let table = Arc::clone(&self.table);
+        let leads = ask(self.client.clone(), node, self.reply_timeout);
+        let task = ambient::runtime().spawn(async move {
+            let leads = leads.await.inspect_err(|error| {
+                tracing::debug!(node, %error, "failed to ask a node for its buckets");
+            });
+            lock(&table).record(node, leads.ok());
+        });
+        task.abort_handle()
+    }
+}
+
+impl Drop for Router {
+    fn drop(&mut self) {
+        self.close();
+    }
+}
+
+#[derive(Default)]
+struct Table {
+    /// It is empty once the store is closed.
+    nodes: Vec<Node>,
+    /// The nodes that claim to lead each bucket, with the newest claim last.
+    claims: BTreeMap<u16, Vec<usize>>,
+    checked: Option<Stopwatch>,
+    /// It starts with the first request after an idle period.
+    woke: Option<Stopwatch>,
+    had_error: bool,
+}
+
+impl Table {
+    fn leader(&self, bucket: u16) -> Option<usize> {
+        self.claims.get(&bucket)?.last().copied()
+    }
+
+    fn record(&mut self, index: usize, leads: Option<BTreeSet<u16>>) {
+        let Some(node) = self.nodes.get_mut(index) else { return };
+        node.is_down = leads.is_none();
+        let leads = leads.unwrap_or_default();
+        for (bucket, claims) in &mut self.claims {
+            claims.retain(|it| *it != index || leads.contains(bucket));
+        }
+        for bucket in leads {
+            let claims = self.claims.entry(bucket).or_default();
+            if !claims.contains(&index) {
+                claims.push(index);
+            }
+        }
+    }
+}
+
+#[derive(Default)]
+struct Node {
+    asked: Option<Stopwatch>,
+    failed: Option<Stopwatch>,
+    poll: Option<AbortHandle>,
+    is_down: bool,
+}
+
+impl Node {
+    fn is_asking(&self) -> bool {
+        self.poll.as_ref().is_some_and(|it| !it.is_finished())
+    }
+}
+
+/// Returns the buckets that a node leads. On the shared connection, a slow write would delay the reply.
+async fn ask(
+    client: SierraClient,
+    node: usize,
+    timeout: Duration,
+) -> Result<BTreeSet<u16>, ClientError> {
+    let mut connection = client.dedicated_connection(Some(node)).await?;
+    let hello = connection.send(&words!["HELLO", "3", "LAYOUT"], timeout).await;
+    match hello {
+        Ok(_) => client.keep(connection).await,
+        // A firewall may have dropped them too.
+        Err(_) => client.close_idle().await,
+    }
+    Ok(Fields::of(&hello?)?
+        .get("leads")?
+        .items()?
+        .iter()
+        .map(Value::number)
+        .collect::<Result<_, _>>()?)
+}
+
+fn age(since: Option<Stopwatch>) -> Duration {
+    since.map_or(Duration::MAX, |it| it.elapsed())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_deposed_leader_does_not_win_by_repeating_its_claim() {
+        let mut table = Table { nodes: vec![Node::default(), Node::default()], ..Table::default() };
+        for node in [0, 1, 0] {
+            table.record(node, Some([7].into()));
+        }
+        assert_eq!(table.leader(7), Some(1));
+        table.record(1, None);
+        assert_eq!(table.leader(7), Some(0));
+        table.record(0, Some([].into()));
+        assert_eq!(table.leader(7), None);
+    }
+}
