@@ -1,5 +1,5 @@
-//! Keeps as many index filters in memory as each bucket's budget allows. Stream filters have priority over event id
-//! filters, and newer index files over older ones.
+//! Keeps as many index filters in memory as the budget allows. A bucket may use the memory that the others do not need.
+//! Within a bucket, stream filters have priority over event id filters, and newer index files over older ones.
 
 use std::sync::atomic::Ordering;
 
@@ -17,15 +17,51 @@ const BATCH_FILTERS: usize = 64;
 
 /// Loads and evicts index filters whenever the set of index files or the memory budget changes. Never returns.
 pub(super) async fn keep(indexes: &Indexes) {
-    let mut retries = Retries::default();
+    let (mut retries, mut has_warned) = (Retries::default(), false);
     loop {
         let (changed, now) = (indexes.changed.notified(), indexes.io.clock().now());
-        let share = indexes.share_of(indexes.filter_max_bytes.load(Ordering::Relaxed));
+        let is_set = indexes.is_filter_memory_set.load(Ordering::Acquire);
+        let max_bytes = indexes.filter_max_bytes.load(Ordering::Relaxed);
+        let wanted: Vec<u64> = indexes.buckets.each().map(|it| wanted_by(&it.bucket)).collect();
+        let wanted_bytes: u64 = wanted.iter().sum();
+        // A budget of 0 turns the filters off on purpose.
+        let is_short = is_set && max_bytes > 0 && wanted_bytes > max_bytes;
+        if is_short && !has_warned {
+            tracing::warn!(
+                wanted_bytes,
+                max_bytes,
+                "the index filters do not fit into their memory, so appends with a write id, an event id or a new stream need \
+                 more disk reads. Raise cache.filter_bytes, or add memory or nodes"
+            );
+        }
+        has_warned = is_short;
+        let share = fair_share(wanted, max_bytes);
         for open in indexes.buckets.each() {
             fit(&open.bucket, share, &mut retries, now).await;
         }
         indexes.wait(changed, retries.next_after(now)).await;
     }
+}
+
+/// Returns the memory that all filters of `bucket` need.
+fn wanted_by(bucket: &Bucket) -> u64 {
+    let sealed = bucket.segment_set.read().sealed.clone();
+    sealed.sources().iter().flat_map(|it| Keys::ALL.map(|keys| it.index.filter_bytes(keys))).sum()
+}
+
+/// Returns the limit per bucket with which buckets that need `wanted` bytes share `max_bytes`. If their sum fits, the
+/// limit is enough for each of them.
+fn fair_share(mut wanted: Vec<u64>, max_bytes: u64) -> u64 {
+    wanted.sort_unstable();
+    let (mut room, mut share) = (max_bytes, max_bytes);
+    for (buckets_left, bytes) in (1..=wanted.len() as u64).rev().zip(wanted) {
+        share = room / buckets_left;
+        if bytes > share {
+            break;
+        }
+        room -= bytes;
+    }
+    share
 }
 
 /// Selects the bucket's highest-priority filters that fit into `room` bytes. Unloads all other filters, then loads the
@@ -68,5 +104,18 @@ async fn fit(bucket: &Bucket, max_bytes: u64, retries: &mut Retries, now: Mono) 
         segment_set.change_sealed(|sealed| {
             read.into_iter().for_each(|(index, keys, it)| sealed.set_filter(index, keys, Some(it)));
         });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_bucket_gets_the_filter_memory_that_the_others_do_not_need() {
+        assert_eq!(fair_share(vec![0, 90, 0, 10], 100), 90);
+        assert_eq!(fair_share(vec![500, 10, 70, 0], 100), 45);
+        assert_eq!(fair_share(vec![50; 4], 100), 25);
+        assert_eq!(fair_share(vec![1, 2], 0), 0);
     }
 }

@@ -1,7 +1,7 @@
 //! The background task that keeps lookups cheap as logs grow: it [merges](super::merge) index files and keeps [filters]
 //! in memory. Appends, reads and seals never wait for this task, and do not fail if it fails.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use sierradb_io::{Io, Mono, Shutdown, site};
@@ -34,6 +34,9 @@ pub(crate) struct Indexes {
     pub(super) changed: Arc<Notify>,
     pub(super) merged_bytes: AtomicU64,
     pub(super) filter_max_bytes: AtomicU64,
+    /// Whether the owner of the store has set `filter_max_bytes`. A server does so only after startup, so a shortage
+    /// before that deserves no warning.
+    pub(super) is_filter_memory_set: AtomicBool,
     head_max_bytes: AtomicU64,
     stream_max_bytes: AtomicU64,
     merge_retries: Mutex<Retries>,
@@ -56,20 +59,26 @@ impl Indexes {
             min_free_bytes,
             merged_bytes: AtomicU64::new(0),
             filter_max_bytes: AtomicU64::new(0),
+            is_filter_memory_set: AtomicBool::new(false),
             head_max_bytes: AtomicU64::new(0),
             stream_max_bytes: AtomicU64::new(0),
             merge_retries: Mutex::default(),
         };
-        indexes.set_filter_memory(DEFAULT_FILTER_BYTES);
+        indexes.store_filter_memory(DEFAULT_FILTER_BYTES);
         indexes.set_head_memory(DEFAULT_HEAD_BYTES);
         indexes.set_stream_memory(DEFAULT_STREAM_CACHE_BYTES);
         Arc::new(indexes)
     }
 
     pub(crate) fn set_filter_memory(&self, max_bytes: u64) {
+        self.store_filter_memory(max_bytes);
+        self.is_filter_memory_set.store(true, Ordering::Release);
+        self.changed.notify_waiters();
+    }
+
+    fn store_filter_memory(&self, max_bytes: u64) {
         let max_bytes = self.io.knob(site!("index.filter_bytes"), max_bytes, 0);
         self.filter_max_bytes.store(max_bytes, Ordering::Relaxed);
-        self.changed.notify_waiters();
     }
 
     pub(crate) fn set_head_memory(&self, max_bytes: u64) {
@@ -161,7 +170,7 @@ impl Indexes {
     }
 
     /// Returns each bucket's share of a budget.
-    pub(super) fn share_of(&self, bytes: u64) -> u64 {
+    fn share_of(&self, bytes: u64) -> u64 {
         bytes / self.buckets.len().max(1) as u64
     }
 

@@ -60,6 +60,7 @@ pub(super) async fn adopt_runs(indexes: &Indexes, open: &OpenBucket) {
                 bucket.io.mark(site!("index.run_adopted"));
                 let source = Source::new(Index::Run(Arc::new(run)));
                 bucket.segment_set.change_sealed(|sealed| sealed.add(source));
+                indexes.changed.notify_waiters(); // the run has no filters yet
             }
             Err(error) => {
                 bucket.io.mark(site!("index.run_refused"));

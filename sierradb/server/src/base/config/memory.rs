@@ -12,25 +12,23 @@ use crate::base::limits::OUTPUT_MIN_BYTES;
 
 const LIMIT: &str = "memory.limit_bytes";
 
-/// The memory limit at which the caches reach their full default sizes. With a lower limit, the default sizes shrink in
-/// proportion.
+/// The memory limit at which the settings have their listed defaults. With a lower limit, they shrink in proportion.
 ///
-/// Excluding the stream cache, the default sizes add up to 36 % of this limit. That leaves memory for the indexes of
-/// unsealed segments, requests in flight and the allocator.
+/// With the stream cache, the defaults add up to 48 % of this limit, and to a smaller share of a higher one. That leaves
+/// memory for the indexes of unsealed segments, requests in flight and the allocator.
 const FULL_DEFAULTS_BYTES: u64 = 2 << 30;
 
 const STREAMS: &str = "cache.stream_bytes";
 
-/// By default the stream cache gets an eighth of the memory limit, up to this size.
-const STREAMS_MAX_DEFAULT_BYTES: u64 = 4 << 30;
-
-/// The settings whose defaults scale with the memory limit, each with its minimum.
-const CACHES: [(&str, u64); 4] = [
-    ("cache.capacity_bytes", 0),
-    ("cache.filter_bytes", 0),
-    ("cache.head_bytes", 0),
-    ("network.output_max_bytes", OUTPUT_MIN_BYTES),
-];
+/// Returns the settings whose defaults scale with the memory limit, each with its least default under `limit`.
+fn caches(limit: u64) -> [(&'static str, u64); 4] {
+    [
+        ("cache.capacity_bytes", 0),
+        ("cache.filter_bytes", limit / 8),
+        ("cache.head_bytes", limit / 32),
+        ("network.output_max_bytes", OUTPUT_MIN_BYTES),
+    ]
+}
 
 /// Scales the default cache sizes to fit `memory.limit_bytes`, or the `detected` memory if that setting is unset.
 /// Explicitly configured sizes are not changed.
@@ -40,13 +38,12 @@ pub(super) fn fit_caches(loaded: &mut Loaded, detected: Option<u64>) {
         loaded.settings.entry(LIMIT).or_insert(Setting { value, origin: Origin::Default });
     }
     let limit = number(loaded, LIMIT);
-    let default = limit
-        .map_or(DEFAULT_STREAM_CACHE_BYTES, |limit| (limit / 8).min(STREAMS_MAX_DEFAULT_BYTES));
+    let default = limit.map_or(DEFAULT_STREAM_CACHE_BYTES, |limit| limit / 8);
     let default = Setting { value: Value::Number(default), origin: Origin::Default };
     loaded.settings.entry(STREAMS).or_insert(default);
     let Some(limit) = limit else { return };
     let mut total = number(loaded, STREAMS).unwrap_or(0);
-    for (name, least) in CACHES {
+    for (name, least) in caches(limit) {
         if let Some(Setting { value: Value::Number(bytes), origin }) = loaded.settings.get_mut(name)
         {
             if *origin == Origin::Default {
@@ -183,18 +180,29 @@ mod tests {
 
     #[test]
     fn cache_sizes_scale_with_the_memory_limit_unless_set_explicitly() {
-        assert_eq!(caches_mib(&configured("", 1 << 20)), [256, 256, 96, 128]);
+        assert_eq!(caches_mib(&configured("", 2 << 10)), [256, 256, 96, 128]);
+        assert_eq!(caches_mib(&configured("", 64 << 10)), [256, 8 << 10, 2 << 10, 128]);
+        assert_eq!(configured("cache.filter_bytes = 5", 64 << 10).filter_bytes, 5);
         assert_eq!(caches_mib(&configured("", 256)), [32, 32, 12, 32]);
         assert_eq!(
             caches_mib(&configured("memory.limit_bytes = 1073741824", 256)),
             [128, 128, 48, 64]
         );
         let streams = |text, memory_mib| configured(text, memory_mib).stream_bytes >> 20;
-        assert_eq!([256, 8 << 10, 1 << 20].map(|it| streams("", it)), [32, 1 << 10, 4 << 10]);
+        assert_eq!([256, 8 << 10, 1 << 20].map(|it| streams("", it)), [32, 1 << 10, 128 << 10]);
         assert_eq!(streams("cache.stream_bytes = 0", 256), 0);
         assert_eq!(configured("", 1).warnings, [""; 0]);
         let chosen = configured("cache.capacity_bytes = 268435456", 256);
         assert_eq!(caches_mib(&chosen), [256, 32, 12, 32]);
         assert!(chosen.warnings[0].contains("may use only 268435456"), "{:?}", chosen.warnings);
+    }
+
+    #[test]
+    fn default_cache_sizes_take_at_most_half_of_512_mib_or_more() {
+        for memory_mib in (8..24).flat_map(|shift| [2 << shift, 3 << shift]) {
+            let config = configured("", memory_mib);
+            let total_mib = caches_mib(&config).iter().sum::<u64>() + (config.stream_bytes >> 20);
+            assert!(2 * total_mib <= memory_mib, "{total_mib} of {memory_mib} MiB");
+        }
     }
 }
