@@ -20,15 +20,17 @@ mod reference;
 mod restore;
 mod salvage;
 mod snapshot;
+mod split;
 mod wire;
 
 use serde::{Deserialize, Serialize};
 use sierradb_io::Prng;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use self::corrupt::Change;
 use self::machine::Mishap;
 use self::operator::Operator;
-use super::{Script, Seat, Seeded, Timed, seeded};
+use super::{RoleKind, Script, Seat, Seeded, Timed, seeded};
 use crate::mutants::{Mutant, server, servers};
 use crate::spec::RunSpec;
 use crate::violation::Checked;
@@ -48,6 +50,9 @@ pub(super) const BUGS: &[Mutant] = &[
     server("foreign_names_refused", "a backup refuses a target that contains `.snapshot`", 30),
     server("directory_sync_required", "a backup fails where directories cannot be synced", 100),
     server("staging_directory_ignored", "a server creates an empty database where a restore has just begun", 150),
+    Mutant { beside: Some(RoleKind::Forget), ..servers(1, "split_leaves_removals_behind", "a restore with more buckets leaves erasures and trims in their old bucket", 60) },
+    Mutant { beside: Some(RoleKind::Forget), ..servers(1, "split_keeps_elapsed_in_one_bucket", "a restore with more buckets restarts grace periods in the new buckets", 60) },
+    Mutant { beside: Some(RoleKind::Groups), ..servers(1, "split_swaps_group_positions", "a restore with more buckets gives a group the positions of other partitions", 60) },
 ];
 
 /// Steps that would begin this long after the faults have ended are skipped, so that a slow machine does not prolong the run.
@@ -65,6 +70,8 @@ pub enum Action {
     Check(Mishap),
     /// Runs `sierradb restore`, and reruns it if it was interrupted.
     Restore(Mishap),
+    /// Like `Restore`, but with `--buckets`. Runs after the last backup, which has the most notes.
+    Split(Mishap),
     /// Corrupts the backup directory or rewrites its catalog file.
     Change(Change),
     /// Runs a backup or restore on an unsuitable directory, which the tool must refuse.
@@ -96,7 +103,11 @@ pub(super) fn draw(draw: &mut Prng, spec: &mut RunSpec) -> Vec<Script<Step>> {
         timed.push((draw.between(faults_ms / 4, faults_ms * 3 / 4), Action::Refound));
     }
     timed.sort_by_key(|(at_ms, _)| *at_ms);
-    vec![seeded(draw, timed)]
+    let mut script = seeded(draw, timed);
+    let draw = &mut Prng::new(xxh3_64_with_seed(b"split", spec.seed));
+    let mishap = draw.pick(&Mishap::ALL).copied().filter(|_| draw.chance(1, 2));
+    script.extend(seeded(draw, vec![(faults_ms, Action::Split(mishap.unwrap_or_default()))]));
+    vec![script]
 }
 
 /// Generates three to five groups of actions, each starting with a backup. Each simulation uses a random subset of the
@@ -142,8 +153,10 @@ pub(super) async fn play(seat: &Seat, script: &[Timed<Step>]) -> Checked {
         }
         Ok(())
     };
+    let (splits, others): (Vec<_>, Vec<_>) =
+        script.iter().partition(|it| matches!(it.step.action, Action::Split(_)));
     let steps = async {
-        for Timed { at_ms, step } in script {
+        for Timed { at_ms, step } in others {
             seat.at(*at_ms).await;
             if now_ms() < seat.spec().settings.faults_ms + OVERTIME_MS {
                 seat.does(format_args!("{:?}", step.action));
@@ -159,7 +172,12 @@ pub(super) async fn play(seat: &Seat, script: &[Timed<Step>]) -> Checked {
         Box::pin(operator.interrupt_erasure(&mut Prng::new(seat.spec().seed))).await?;
     }
     operator.back_up_at_last().await?;
-    moments.iter().try_for_each(|moment| operator.check_moment(moment))
+    moments.iter().try_for_each(|moment| operator.check_moment(moment))?;
+    for Timed { step, .. } in splits {
+        seat.does(format_args!("{:?}", step.action));
+        perform(&mut operator, step.action, &mut Prng::new(step.seed)).await?;
+    }
+    Ok(())
 }
 
 async fn perform(operator: &mut Operator<'_>, action: Action, draw: &mut Prng) -> Checked {
@@ -171,7 +189,11 @@ async fn perform(operator: &mut Operator<'_>, action: Action, draw: &mut Prng) -
         }
         Action::BackUp(mishap) => Box::pin(operator.back_up(mishap, draw)).await.map(drop),
         Action::Check(mishap) => Box::pin(operator.check(mishap, draw)).await,
-        Action::Restore(mishap) => Box::pin(operator.restore(mishap, draw)).await,
+        Action::Restore(mishap) => Box::pin(operator.restore(mishap, None, draw)).await,
+        Action::Split(mishap) => match split::draw_count(operator.seat.spec(), draw) {
+            None => Ok(()),
+            buckets => Box::pin(operator.restore(mishap, buckets, draw)).await,
+        },
         Action::Change(change) => {
             operator.change(change, draw);
             Ok(())

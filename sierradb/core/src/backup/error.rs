@@ -50,4 +50,6 @@ pub enum BackupError {
     Unrestored { dir: PathBuf, cause: String },
     #[error("failed to write the compacted segment {path}: {cause}; check the disk, then retry", path = path.display())]
     Compaction { path: PathBuf, cause: String },
+    #[error("cannot restore with {bucket_count} buckets: {cause}")]
+    Split { bucket_count: u16, cause: String },
 }

@@ -48,11 +48,27 @@ impl Fork {
     /// # Errors
     /// Fails on a disk error.
     pub async fn store(&self, io: &Io, dir: &Path) -> Result<(), DiskError> {
-        let body = format!(
-            "format = 1\nparent = {}\nnext = {}\n",
-            self.parent,
-            joined(&self.next_sequences)
-        );
+        io.replace_file(dir, HISTORY_NAME, lines::encode(&self.body())).await
+    }
+
+    /// Like [`Self::store`], but also records the event counts of the restored snapshot.
+    pub(super) async fn store_restored(
+        &self,
+        io: &Io,
+        dir: &Path,
+        snapshot: &[u64],
+    ) -> Result<(), DiskError> {
+        let body = format!("{}snapshot = {}\n", self.body(), joined(snapshot));
         io.replace_file(dir, HISTORY_NAME, lines::encode(&body)).await
+    }
+
+    /// Returns the event counts that [`Self::store_restored`] has recorded, if they can be read.
+    pub(super) async fn restored_snapshot(io: &Io, dir: &Path) -> Option<Vec<u64>> {
+        let bytes = lines::read(io, dir, HISTORY_NAME, MAX_CATALOG_BYTES).await.ok()??;
+        numbers(&lines::decode(&bytes).ok()?, "snapshot")
+    }
+
+    fn body(&self) -> String {
+        format!("format = 1\nparent = {}\nnext = {}\n", self.parent, joined(&self.next_sequences))
     }
 }

@@ -50,6 +50,7 @@ mod run;
 mod salvage;
 mod scrub;
 mod source;
+mod split;
 mod staging;
 mod target;
 mod trims;
@@ -62,6 +63,11 @@ pub use origin::{Frames, LogPlace, Moment, Origin};
 pub use report::{Corruption, OnProgress, OnReport, Progress, Report};
 pub use restore::{RestoreOptions, Restored, restore, restore_with};
 pub use run::{BackedUp, back_up, back_up_with};
+#[doc(hidden)]
+pub use {
+    restore::restore_split,
+    split::{GroupSplitter, Split, SplitShape},
+};
 
 #[cfg(test)]
 mod tests;

@@ -15,6 +15,7 @@ use super::mirror::{Mirror, frames_after};
 use super::origin::{LogPlace, Moment};
 use super::report::{OnProgress, OnReport, Progress, Report, only_copying};
 use super::salvage;
+use super::split::{Split, SplitWriter};
 use super::staging::{self, Staging};
 use super::target::TargetDisk;
 use super::trims::Trims;
@@ -129,6 +130,21 @@ pub async fn restore_with(
     options: RestoreOptions,
     on_report: OnReport<'_>,
 ) -> Result<Restored, BackupError> {
+    restore_split(io, from, dir, options, None, on_report).await
+}
+
+/// As [`restore_with`], but with the bucket count of `split` if that is given.
+///
+/// # Errors
+/// As [`restore`].
+pub async fn restore_split(
+    io: &Io,
+    from: &Path,
+    dir: &Path,
+    options: RestoreOptions,
+    split: Option<Split<'_>>,
+    on_report: OnReport<'_>,
+) -> Result<Restored, BackupError> {
     let (disk, io) = TargetDisk::wrap(io);
     let mirror = Mirror::open(&io, from).await?;
     if let Some(fault) = &mirror.catalog.fault {
@@ -138,9 +154,15 @@ pub async fn restore_with(
     let is_early_enough = |it: &Moment| options.until_ms.is_none_or(|until| it.time_ms <= until);
     let moment = mirror.catalog.moments().rfind(is_early_enough);
     let moment = moment.ok_or(BackupError::TooEarly { first_ms })?;
+    let mut sizes = moment.sizes();
+    let split = split.filter(|it| it.bucket_count != sizes.bucket_count);
+    if let Some(split) = &split {
+        split.check(&moment, options)?;
+        sizes.bucket_count = split.bucket_count;
+    }
     let restored = match staging::is_committed(&io, dir).await? {
-        true => finish_committed(&io, dir, &mirror, moment, on_report).await?,
-        false => build(&io, &mirror, moment, dir, options, on_report).await?,
+        true => finish_committed(&io, dir, &mirror, moment, &sizes, on_report).await?,
+        false => build(&io, &mirror, moment, dir, &sizes, options, split, on_report).await?,
     };
     disk.report(on_report);
     Ok(restored)
@@ -151,10 +173,12 @@ async fn build(
     mirror: &Mirror<'_>,
     moment: Moment,
     target: &Path,
+    sizes: &DatabaseOptions,
     options: RestoreOptions,
+    mut split: Option<Split<'_>>,
     on_report: OnReport<'_>,
 ) -> Result<Restored, BackupError> {
-    let mut manifest = Manifest::create(io, &moment.sizes());
+    let mut manifest = Manifest::create(io, sizes);
     if mutant!(io, history_kept) {
         manifest.incarnation = moment.database;
     }
@@ -166,14 +190,27 @@ async fn build(
     let removals = read_removals(mirror, &moment, options, on_report).await?;
     let (may_miss_erasures, trimmed_later) = summarize(&removals);
     let logs = mirror.logs().into_iter().zip(moment.events.clone());
+    let mut expected_events = 0_u64;
     for ((source, events), (unapplied, trims)) in logs.zip(removals) {
+        needs.unite(unapplied.needs);
+        if let Some(split) = &mut split {
+            let removed = trims.as_ref().map(|it| &it.state);
+            let writer = SplitWriter::open(&source, dir, &moment, split, removed).await?;
+            let copied =
+                writer.copy(events, &unapplied.targets, &mut needs, &mut progress, on_report);
+            for end in Box::pin(copied).await.map_err(|error| source.blame(mirror.dir, error))? {
+                expected_events += end.events;
+                store_state(io, dir, &end.segment, &manifest).await?;
+            }
+            continue;
+        }
+        expected_events = expected_events.saturating_add(events);
         let bucket_id = source.end.place().bucket_id;
         let mut writer = LogWriter::open(io, dir, Copied::nothing(&moment, bucket_id)).await?;
         let has_trims = trims.is_some();
         writer.removed = trims.unwrap_or_default().state;
         let copied =
             copy(&source, &unapplied.targets, &mut writer, events, &mut progress, on_report).await;
-        needs.unite(unapplied.needs);
         needs.unite(writer.needs);
         let end = match copied {
             Ok(()) => writer.log.segment,
@@ -197,7 +234,7 @@ async fn build(
         };
         store_state(io, dir, &end, &manifest).await?;
     }
-    let mut database = open_indexed(io, dir, &moment, on_report).await?;
+    let mut database = open_indexed(io, dir, sizes, on_report).await?;
     let (mut holes, mut removal_losses) = (Vec::new(), Vec::new());
     if !corrupt_buckets.is_empty() {
         database.close().await;
@@ -220,7 +257,7 @@ async fn build(
             }
             salvage::redact(io, dir, end, &erased).await?;
         }
-        database = open_indexed(io, dir, &moment, on_report).await?;
+        database = open_indexed(io, dir, sizes, on_report).await?;
     }
     let (events, fork) = (count_events(&database), fork_of(&database, &moment));
     let (features, key_rule) = (database.needed_features().await, database.key_rule());
@@ -231,12 +268,12 @@ async fn build(
     if !mutant!(io, restore_loses_flag) {
         manifest.requires = features;
     }
-    let missing_events = moment.event_count().saturating_sub(events?.iter().sum());
+    let missing_events = expected_events.saturating_sub(events?.iter().sum());
     if missing_events > 0 && !options.accept_holes {
         let cause = format!("{missing_events} events were copied but cannot be read back");
         return Err(BackupError::Unrestored { dir: target.to_owned(), cause });
     }
-    staging.commit(&manifest, &fork).await?;
+    staging.commit(&manifest, &fork, &moment.events).await?;
     let complete = Restored::complete(mirror, moment, key_rule, features);
     Ok(Restored {
         holes,
@@ -323,14 +360,22 @@ async fn finish_committed(
     dir: &Path,
     mirror: &Mirror<'_>,
     moment: Moment,
+    sizes: &DatabaseOptions,
     on_report: OnReport<'_>,
 ) -> Result<Restored, BackupError> {
     let not_empty = || BackupError::NotEmpty { dir: dir.to_owned(), name: MANIFEST_NAME.into() };
     let fork = Fork::load(io, dir).await.filter(|fork| fork.parent == moment.database);
     let fork = fork.ok_or_else(not_empty)?;
-    let database = open(io, dir, &moment).await?;
-    let is_same = fork_of(&database, &moment) == fork
-        && count_events(&database).is_ok_and(|events| events == moment.events);
+    let database = match open(io, dir, sizes).await {
+        Err(OpenError::Fixed { .. }) => return Err(not_empty()),
+        database => database?,
+    };
+    // A split changes the number of notes, so its logs cannot be compared with the counts of the snapshot.
+    let events = match usize::from(sizes.bucket_count) == moment.events.len() {
+        true => count_events(&database).ok(),
+        false => Fork::restored_snapshot(io, dir).await,
+    };
+    let is_same = fork_of(&database, &moment) == fork && events.as_ref() == Some(&moment.events);
     let mut restored = Restored::complete(mirror, moment, database.key_rule(), database.features());
     database.close().await;
     if !is_same {
@@ -343,9 +388,9 @@ async fn finish_committed(
     Ok(restored)
 }
 
-async fn open(io: &Io, dir: &Path, moment: &Moment) -> Result<Database, OpenError> {
+async fn open(io: &Io, dir: &Path, sizes: &DatabaseOptions) -> Result<Database, OpenError> {
     let options =
-        DatabaseOptions { preallocate: Preallocate::Reserve, min_free_bytes: 0, ..moment.sizes() };
+        DatabaseOptions { preallocate: Preallocate::Reserve, min_free_bytes: 0, ..*sizes };
     Database::open_with(io.clone(), dir, options).await
 }
 
@@ -353,11 +398,11 @@ async fn open(io: &Io, dir: &Path, moment: &Moment) -> Result<Database, OpenErro
 async fn open_indexed(
     io: &Io,
     dir: &Path,
-    moment: &Moment,
+    sizes: &DatabaseOptions,
     on_report: OnReport<'_>,
 ) -> Result<Database, OpenError> {
     let opened = async {
-        let database = open(io, dir, moment).await?;
+        let database = open(io, dir, sizes).await?;
         // Startup leaves the newest full segments to be sealed in the background.
         let is_at_work = |it: &BucketStats| it.refusing.is_none() && it.segments > it.sealed + 1;
         let sealed = async {
@@ -372,7 +417,7 @@ async fn open_indexed(
     loop {
         match io.timeout(RESTORE_REPORT_INTERVAL, &mut opened).await {
             Some(database) => return database,
-            None => on_report(index_progress(io, dir, moment.sizes().bucket_count).await),
+            None => on_report(index_progress(io, dir, sizes.bucket_count).await),
         }
     }
 }

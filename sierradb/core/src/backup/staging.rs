@@ -68,7 +68,12 @@ impl<'a> Staging<'a> {
 
     /// Moves the staged database, which must be closed, into the target directory and writes its real manifest. Durable
     /// on return.
-    pub(super) async fn commit(self, manifest: &Manifest, fork: &Fork) -> Result<(), BackupError> {
+    pub(super) async fn commit(
+        self,
+        manifest: &Manifest,
+        fork: &Fork,
+        snapshot: &[u64],
+    ) -> Result<(), BackupError> {
         let (io, disk) = (self.io, self.io.disk());
         for entry in disk.list(&self.dir).await? {
             if [BUCKETS_NAME, ENDS_NAME].contains(&entry.name.as_str()) {
@@ -77,7 +82,7 @@ impl<'a> Staging<'a> {
         }
         disk.sync_dir(self.target).await?;
         disk.sync_dir(&self.dir).await?;
-        fork.store(io, self.target).await?;
+        fork.store_restored(io, self.target, snapshot).await?;
         manifest.store(io, self.target).await?;
         finish(io, self.target).await;
         Ok(())

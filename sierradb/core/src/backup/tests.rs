@@ -1,5 +1,6 @@
 mod corruption;
 mod interruptions;
+mod split;
 
 use std::path::Path;
 

@@ -30,6 +30,9 @@ const ENABLED: &str = "enabled-";
 /// append has either committed or failed for good.
 pub const BARRIER_NAME: &str = "barrier";
 
+/// The event name of the notes in [`NoteStream::Progress`].
+pub const PROGRESS_NAME: &str = "progress";
+
 /// The hidden streams that store notes (the server's internal log records).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]

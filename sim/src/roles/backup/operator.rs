@@ -186,7 +186,7 @@ impl<'a> Operator<'a> {
     /// Returns the arguments for restoring the current backup into `dir`, without `--accept-hole`.
     pub(super) fn restore_args(&self, dir: &View, until: Option<u64>) -> RestoreArgs {
         let (target, dir) = (self.mirror.dir.clone(), dir.dir.clone());
-        RestoreArgs { target, dir, until, accept_hole: false }
+        RestoreArgs { target, dir, until, accept_hole: false, buckets: None }
     }
 
     /// Returns the arguments for a backup into `target` from a random cluster member.

@@ -22,6 +22,7 @@ pub(super) struct Frame {
     /// The frame's events. They are internal log records if `is_note` is set.
     pub(super) events: Vec<Seen>,
     pub(super) is_note: bool,
+    pub(super) append_time_ns: u64,
 }
 
 /// The reference copy of one bucket's log, as far as backups have copied it.
@@ -149,7 +150,12 @@ impl Log {
             let (next_index, term, checksum) =
                 (field(40) + 1, field(48), self.reader.chain().into());
             let at = Position { segment, start, end, next_index, term, checksum, events };
-            self.frames.push(Frame { at, events: frame.events, is_note: frame.is_note });
+            self.frames.push(Frame {
+                at,
+                events: frame.events,
+                is_note: frame.is_note,
+                append_time_ns: frame.append_time_ns,
+            });
         }
         require(self.frames.iter().any(|frame| frame.at == *end), "backup", "catalog/end", || {
             format!("no frame of {} ends at {end:?}", files.dir.display())

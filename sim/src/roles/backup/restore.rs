@@ -17,7 +17,7 @@ use super::erasures;
 use super::machine::{self, Conditions, Mishap, Run};
 use super::operator::{Operator, Survey};
 use super::reference::Reference;
-use super::salvage;
+use super::{salvage, split};
 use crate::disks::DIR;
 use crate::oracle::notes::required_flags;
 use crate::reader::{noted, segment_name};
@@ -37,7 +37,12 @@ pub(super) struct Job<'a> {
 }
 
 impl Operator<'_> {
-    pub(super) async fn restore(&mut self, mishap: Mishap, draw: &mut Prng) -> Checked {
+    pub(super) async fn restore(
+        &mut self,
+        mishap: Mishap,
+        buckets: Option<u16>,
+        draw: &mut Prng,
+    ) -> Checked {
         let (target, survey) = (self.new_directory("restored"), self.survey(&self.mirror));
         if draw.chance(1, 4) {
             add_foreign_entries(&target, draw);
@@ -46,7 +51,9 @@ impl Operator<'_> {
         let recent = snapshots.get(snapshots.len().saturating_sub(5)..).unwrap_or_default();
         let until = draw.pick(recent).map(|it| it.time_ms + 1 - draw.below(3));
         let mut args = self.restore_args(&target, until.filter(|_| draw.chance(3, 5)));
-        args.accept_hole = draw.chance(if survey.corrupt.is_empty() { 1 } else { 3 }, 4);
+        args.buckets = buckets;
+        args.accept_hole =
+            buckets.is_none() && draw.chance(if survey.corrupt.is_empty() { 1 } else { 3 }, 4);
         // A restore cannot work without directory syncs, so replace the `NoDirectorySync` fault with a kill.
         let mishap = if mishap == Mishap::NoDirectorySync { Mishap::Kill } else { mishap };
         let foreign = target.contents();
@@ -244,6 +251,10 @@ impl Operator<'_> {
         let mut loss = if is_bad {
             self.seat.stage.count("salvages");
             salvage::check(job, &self.mirror, &target, reference)?
+        } else if let Some(count) = job.args.buckets {
+            self.seat.stage.count("restores with more buckets");
+            split::check_logs(job, &target, reference, count)?;
+            salvage::Loss::none(job, reference)
         } else {
             check_logs(job, &target, reference)?;
             salvage::Loss::none(job, reference)
@@ -281,7 +292,7 @@ impl Operator<'_> {
         require(is_right, "backup", "history", || {
             format!("expected {:?}, found {history:?}", loss.next_sequences)
         })?;
-        self.check_manifest(catalog, &target)?;
+        self.check_manifest(job, &target)?;
         // Check the manifest's feature flags only after a successful restore, because an interrupted restore may not
         // have synced its manifest.
         let flags = required_flags(&target.host, &target.dir);
@@ -303,11 +314,13 @@ impl Operator<'_> {
         )
     }
 
-    fn check_manifest(&mut self, catalog: &Catalog, target: &View) -> Checked {
+    fn check_manifest(&mut self, job: &Job<'_>, target: &View) -> Checked {
+        let (catalog, mut expected) = (job.catalog, job.catalog.fields.clone());
+        expected.extend(job.args.buckets.map(|it| ("bucket_count".to_owned(), it.to_string())));
         let manifest = target.file("manifest").and_then(|it| decode(&it)).unwrap_or_default();
         let sizes =
             ["partition_count", "bucket_count", "segment_size_bytes", "max_transaction_bytes"];
-        let has_sizes = sizes.iter().all(|key| manifest.get(*key) == catalog.fields.get(*key));
+        let has_sizes = sizes.iter().all(|key| manifest.get(*key) == expected.get(*key));
         require(has_sizes, "backup", "manifest", || {
             format!("{manifest:?} from {:?}", catalog.fields)
         })?;
@@ -436,6 +449,7 @@ fn check_output(job: &Job<'_>, output: &Output, loss: &salvage::Loss) -> Checked
     let line = rest.lines().next().unwrap_or_default();
     let suffix = loss.check_output(losses, output)?;
     let DatabaseOptions { partition_count, bucket_count, .. } = options_of(job.catalog);
+    let bucket_count = job.args.buckets.unwrap_or(bucket_count);
     let (settings, usual) = (
         format!("partition.count = {partition_count} and bucket.count = {bucket_count}."),
         DatabaseOptions::default(),
@@ -446,7 +460,8 @@ fn check_output(job: &Job<'_>, output: &Output, loss: &salvage::Loss) -> Checked
         .and_then(|(_, it)| parse_time(it.split(' ').next()?).ok());
     let is_right = describes(line, job.snapshot, &suffix)
         && rest.contains(&settings)
-            == ((partition_count, bucket_count) != (usual.partition_count, usual.bucket_count))
+            == (job.args.buckets.is_some()
+                || (partition_count, bucket_count) != (usual.partition_count, usual.bucket_count))
         && rest.contains("partition.key_rule = \"braces\"") == loss.flags.contains("brace-keys")
         && rest.contains("This snapshot has no users") != loss.flags.contains("users")
         && rest.contains("The backup knows the erasures up to") != rest.contains(ERASURES_HIDDEN)

@@ -40,7 +40,8 @@ impl Loss {
         for seen in reference.events(&job.snapshot.events) {
             next_sequences.get_mut(usize::from(seen.partition)).into_iter().for_each(|it| *it += 1);
         }
-        let flags = needed_flags(reference.notes(&job.snapshot.events));
+        let is_kept = |it: &&Seen| job.args.buckets.is_none() || it.stream != "ticks";
+        let flags = needed_flags(reference.notes(&job.snapshot.events).filter(is_kept));
         Self { next_sequences, placeholders: BTreeMap::new(), missing: 0, flags }
     }
 

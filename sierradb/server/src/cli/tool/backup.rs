@@ -10,7 +10,7 @@ use clap::Args;
 use indicatif::{HumanBytes, HumanCount};
 use sierradb::DatabaseOptions;
 use sierradb::backup::{
-    self, BackupError, Inspection, Moment, Pace, Report, RestoreOptions, Restored,
+    self, BackupError, Inspection, Moment, Pace, Report, RestoreOptions, Restored, Split,
 };
 use sierradb::repair::{HoleLoss, LOST_EVENT_NAME, LostPartition};
 use sierradb_io::Io;
@@ -22,6 +22,7 @@ use crate::cli::output::{DAMAGED, FAILED, describe_lost_notes, is_of_notes, writ
 use crate::cli::tool::console::{Console, Stdio};
 use crate::cli::tool::time::format_time;
 use crate::cli::tool::{ServerArgs, parse_time};
+use crate::services::groups::ProgressSplitter;
 
 /// Arguments of `backup`.
 #[derive(Debug, Clone, Args)]
@@ -56,6 +57,10 @@ pub struct RestoreArgs {
     /// Restore a corrupt backup: keep every readable event, and replace lost events with placeholder events
     #[arg(long)]
     pub accept_hole: bool,
+    /// Number of buckets of the restored database: a multiple of the backup's bucket count that divides the partition count
+    /// [default: the backup's bucket count]
+    #[arg(long, value_name = "N")]
+    pub buckets: Option<u16>,
 }
 
 /// Updates or checks a backup. Returns the exit code: 0 success, 2 the backup is corrupt, 3 any other failure.
@@ -142,7 +147,10 @@ pub async fn run_restore_on(
         has_begun |= matches!(report, Report::Copying(_));
         meter.show(report);
     };
-    let restored = backup::restore_with(io, &args.target, &args.dir, options, on_report).await;
+    let mut groups = ProgressSplitter::default();
+    let split = args.buckets.map(|bucket_count| Split { bucket_count, groups: &mut groups });
+    let restored =
+        backup::restore_split(io, &args.target, &args.dir, options, split, on_report).await;
     drop(meter);
     match restored {
         Ok(restored) => print_restored(console, args, &restored).map(|()| 0),
@@ -262,7 +270,8 @@ fn print_restored(
     }
     let counts = |it: DatabaseOptions| (it.partition_count, it.bucket_count);
     let (partitions, buckets) = counts(moment.sizes());
-    if (partitions, buckets) != counts(DatabaseOptions::default()) {
+    let buckets = args.buckets.unwrap_or(buckets);
+    if args.buckets.is_some() || (partitions, buckets) != counts(DatabaseOptions::default()) {
         writeln!(
             out,
             "Start the server with partition.count = {partitions} and bucket.count = {buckets}."

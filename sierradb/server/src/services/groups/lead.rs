@@ -13,10 +13,9 @@ use tokio::sync::OnceCell;
 use super::cursor::Cursor;
 use super::definitions::{Definition, Definitions, NOTES_PER_READ};
 use super::message::Fault;
-use super::progress::{NOTE_NAME, Progress, Replay, base_of};
+use super::progress::{Progress, Replay, base_of, note_bytes};
 use super::state::GroupState;
 use crate::base::errors;
-use crate::base::knobs::PROGRESS_NOTE_BYTES;
 use crate::base::limits::PROGRESS_SPARE_ITEMS;
 use crate::base::metrics::Metrics;
 use crate::data::coordinator::{Coordinator, Leadership};
@@ -298,7 +297,7 @@ impl Lead {
     pub(super) async fn save(&self, service: &Groups) -> Result<(), Fault> {
         let (io, database) = (&service.io, service.database.local());
         let _turn = self.saving.lock().await;
-        let limit = usize::try_from(database.max_transaction_bytes() / 4).unwrap_or(usize::MAX);
+        let limit = note_bytes(database.max_transaction_bytes());
         let spare_items = io.knob(site!("groups.spare_items"), PROGRESS_SPARE_ITEMS, 0);
         let mut save = {
             let progress = &mut self.state().progress;
@@ -308,14 +307,14 @@ impl Lead {
                 });
                 return Ok(());
             }
-            let save = progress.begin_save(limit.min(PROGRESS_NOTE_BYTES.get()), spare_items);
+            let save = progress.begin_save(limit, spare_items);
             save.map_err(|error| errors::internal(&error.to_string()))?
         };
         io.recompute(|_| save.recompute());
         let mut len = 0;
         for payload in std::mem::take(&mut save.payloads) {
             let (stream, content) =
-                ((self.bucket_id, NoteStream::Progress), (NOTE_NAME, payload.into()));
+                ((self.bucket_id, NoteStream::Progress), (note::PROGRESS_NAME, payload.into()));
             let note = note::new(io, stream, content, ExpectedVersion::Any);
             let appended = self.leadership.append(io, &service.database, note).await;
             let appended = appended.map_err(errors::of_append)?;

@@ -41,6 +41,7 @@ mod upkeep;
 pub(crate) use definitions::Definition;
 pub(crate) use holds::Holds;
 pub(crate) use lead::Groups;
+pub(crate) use progress::ProgressSplitter;
 use route::announce;
 pub(crate) use route::{Route, answer};
 pub(crate) use upkeep::{Backlog, backlogs, prepare_transfer, start, stop};

@@ -8,6 +8,7 @@
 //! streams last. So a crash in the middle of a save can cause events to be redelivered, but never skipped.
 
 mod recompute;
+mod split;
 #[cfg(test)]
 mod tests;
 
@@ -18,11 +19,10 @@ use serde_json::value::RawValue;
 use sierradb_io::MutantFlag;
 use uuid::Uuid;
 
+pub(crate) use self::split::ProgressSplitter;
 use super::cursor::Park;
 use super::state::GroupState;
-
-/// The event name of the log records (notes) that store group progress.
-pub(super) const NOTE_NAME: &str = "progress";
+use crate::base::knobs::PROGRESS_NOTE_BYTES;
 
 /// Identifies a saved item: the group id and, if the item is a parked stream, the index of its lane's cursor and
 /// its stream id.
@@ -78,6 +78,11 @@ pub(super) struct Save {
 /// Returns the version at which a replay must start, as stored in a progress record's payload.
 pub(super) fn base_of(payload: &[u8]) -> Option<u64> {
     serde_json::from_slice::<Note<&RawValue>>(payload).ok().map(|note| note.base)
+}
+
+/// Returns the size at which a save starts another note.
+pub(super) fn note_bytes(max_transaction_bytes: u64) -> usize {
+    usize::try_from(max_transaction_bytes / 4).unwrap_or(usize::MAX).min(PROGRESS_NOTE_BYTES.get())
 }
 
 /// Rebuilds the groups' `Progress` from a bucket's saved progress records.

@@ -248,3 +248,29 @@ fn grown_cluster_serves_all_events(release: &str) {
     let nodes = [0, 1, 2].map(|node| site.begin(node, &settings)).map(Process::ready);
     nodes.iter().for_each(|node| has_all(release, node.addr));
 }
+
+#[test]
+fn released_backups_can_be_restored_with_more_buckets() {
+    for release in [SECOND_RELEASE, THIRD_RELEASE] {
+        let dir = &TestDir::new();
+        unpack(release, "backup.tar.zst", dir);
+        run(dir, "restore backup 3 --buckets 3").exits(3).says("only these counts: 2, 4, 8.");
+        let [plain, split] = ["2", "4"].map(|count| {
+            let line = format!("restore backup {count} --buckets {count}");
+            let said = run(dir, &line).exits(0).stdout;
+            assert!(said.contains(&format!("bucket.count = {count}.")), "{said}");
+            run(dir, &format!("verify {count}")).exits(0);
+            let settings = [SETTINGS[0], ("SIERRA_BUCKET_COUNT", count), GROWN_SETTINGS[2]];
+            let process = start_node(&dir.join(count), &settings).ready();
+            let mut client = Connection::open(process.addr).unwrap();
+            let requests = ["EGROUP PARKED mailer", "ERETAIN LIST", "EERASURE LIST", "ACL LIST"];
+            let replies = requests.map(|it| client.ask(it));
+            let has_park = matches!(&replies[0], Reply::List(it) if it.len() == 1);
+            assert_eq!(has_park, release == THIRD_RELEASE);
+            let lag = has_park.then(|| client.ask("EGROUP INFO mailer").number("lag"));
+            (replies, lag, dump(process.addr))
+        });
+        assert_eq!((plain.0, plain.1), (split.0, split.1));
+        assert!(plain.2.len() > 2_000 && plain.2 == split.2);
+    }
+}

@@ -1,3 +1,5 @@
+use sierradb::backup::{GroupSplitter, SplitShape};
+
 use super::*;
 use crate::services::groups::cursor::{Batch, Cursor};
 
@@ -86,4 +88,47 @@ fn position_changed_during_a_save_is_still_marked_unsaved_afterwards() {
     log.change(|it| it.position.advance(5));
     log.progress.end_save(&save, 2);
     assert!(log.progress.has_unsaved());
+}
+
+/// Divides the progress of a bucket with four partitions into two buckets.
+fn split(notes: &[Vec<u8>]) -> Result<Vec<Vec<Vec<u8>>>, String> {
+    let mut splitter = ProgressSplitter::default();
+    notes.iter().for_each(|note| splitter.add(note));
+    splitter.finish(SplitShape { partitions: 4, parts: 2, max_transaction_bytes: 4 })
+}
+
+#[test]
+fn a_split_moves_the_lanes_and_parked_streams_of_each_partition() {
+    let mut log = Log::new();
+    let group = log.progress.groups.get_mut(&ID).unwrap();
+    (group.version, group.is_open, group.lease_ms) = (3, true, 500);
+    group.cursors = (0..8).map(|nth| Cursor::at(10 * nth)).collect();
+    let batch = Batch { end: 71, events: 1, ..Batch::default() };
+    group.cursors[7].park(&batch, "poison", 0, 70, "failed".to_owned());
+    for _ in 0..20 {
+        log.progress.touch(ID);
+        log.save();
+    }
+    log.notes[0].clear(); // a loss before the base has no effect
+    let (parts, old) = (split(&log.notes).unwrap(), &log.progress.groups[&ID].cursors);
+    assert_eq!(parts.len(), 2);
+    for (notes, origins) in parts.iter().zip([[0, 1, 4, 5], [2, 3, 6, 7]]) {
+        let (progress, is_lost) = replay(notes);
+        let group = &progress.groups[&ID];
+        assert!(!is_lost && progress.epoch > log.progress.epoch);
+        assert_eq!((group.version, group.is_open, group.lease_ms), (3, true, 500));
+        let cursors: Vec<_> = group.cursors.iter().map(|it| (it.position, &it.parks)).collect();
+        assert_eq!(cursors, origins.map(|nth| (old[nth].position, &old[nth].parks)));
+    }
+}
+
+#[test]
+fn a_split_refuses_a_wrong_number_of_cursors_and_passes_on_a_loss() {
+    let mut log = Log::new();
+    log.park(0);
+    log.save();
+    assert!(split(&log.notes).unwrap_err().contains("1 cursors for 4 partitions"));
+    log.notes[0].clear();
+    let lost: Vec<_> = split(&log.notes).unwrap().iter().map(|it| replay(it).1).collect();
+    assert_eq!(lost, [true, true]);
 }

@@ -1,0 +1,226 @@
+//! Restores a backup with more buckets, by dividing each of its logs into several *parts*.
+//!
+//! The new bucket count is a multiple of the old one, so each new bucket gets its partitions from one old bucket. Its log
+//! keeps the order of the old log, and append times still never decrease. A transaction keeps its partition, its
+//! sequences and its body; only its place in the log is new. [`notes`] handles the server's own records. No-op entries
+//! and membership changes are dropped, because they describe the old replicas.
+
+mod notes;
+mod part;
+
+use std::path::Path;
+
+use sierradb_io::{Io, mutant};
+
+use self::part::Part;
+use super::copy::{Copied, Needs};
+use super::error::BackupError;
+use super::files::LogFiles;
+use super::mirror::frames_after;
+use super::origin::{LogPlace, Moment};
+use super::report::{OnReport, Progress, Report};
+use super::restore::RestoreOptions;
+use crate::base::limits::MAX_BUCKET_COUNT;
+use crate::base::note::count_with_hidden;
+use crate::index::removed::frames::has_notes;
+use crate::index::removed::{EventSet, RemovalState};
+use crate::segment::event_codec::append_time_ns;
+use crate::segment::file::ActiveSegment;
+use crate::segment::frame::{self, Frame, FrameKind};
+
+/// The remedy for data that cannot be divided.
+const REMEDY: &str =
+    "restore without --buckets, and use dump and import to change the bucket count";
+
+/// Asks a restore for more buckets than the backup has.
+pub struct Split<'a> {
+    /// The new number of buckets: a multiple of the old one that divides the partition count.
+    pub bucket_count: u16,
+    /// Divides the saved progress of consumer groups.
+    pub groups: &'a mut dyn GroupSplitter,
+}
+
+impl std::fmt::Debug for Split<'_> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Split").field("bucket_count", &self.bucket_count).finish_non_exhaustive()
+    }
+}
+
+/// Divides the notes of the stream `progress`, whose payloads this crate does not understand.
+pub trait GroupSplitter: Send {
+    /// Adds the payload of the next note of an old bucket. The payload of a placeholder is empty.
+    fn add(&mut self, payload: &[u8]);
+
+    /// Returns the payloads of each new bucket, and resets itself for the next old bucket.
+    ///
+    /// # Errors
+    /// Returns the reason why the notes cannot be divided.
+    fn finish(&mut self, shape: SplitShape) -> Result<Vec<Vec<Vec<u8>>>, String>;
+}
+
+/// How one bucket is divided: its n-th partition goes to the part `n % parts`.
+#[derive(Debug, Clone, Copy)]
+pub struct SplitShape {
+    /// The number of partitions of the old bucket.
+    pub partitions: usize,
+    /// The number of new buckets, which divides `partitions`.
+    pub parts: usize,
+    /// The database's limit for one transaction.
+    pub max_transaction_bytes: u64,
+}
+
+impl Split<'_> {
+    /// Fails unless `moment` can be restored with this bucket count and these options.
+    pub(super) fn check(
+        &self,
+        moment: &Moment,
+        options: RestoreOptions,
+    ) -> Result<(), BackupError> {
+        let (partitions, old) = (moment.partition_count, moment.sizes().bucket_count);
+        let has_hidden = |buckets| count_with_hidden(partitions, buckets).is_some();
+        let is_possible = |new: &u16| {
+            new.is_multiple_of(old)
+                && partitions.is_multiple_of(*new)
+                && has_hidden(*new) == has_hidden(old)
+        };
+        let possible: Vec<u16> = (old..=MAX_BUCKET_COUNT).filter(is_possible).collect();
+        if !possible.contains(&self.bucket_count) {
+            let counts: Vec<_> = possible.iter().map(u16::to_string).collect();
+            return Err(self.refuse(format!(
+                "the backup has partition.count = {partitions} and bucket.count = {old}, which allows only these counts: {}. \
+                 For any other count, use dump and import",
+                counts.join(", ")
+            )));
+        }
+        if options.accept_holes {
+            let cause = "--accept-hole cannot change the bucket count; restore without --buckets, back up the restored server, \
+                         and restore that backup with --buckets";
+            return Err(self.refuse(cause.to_owned()));
+        }
+        Ok(())
+    }
+
+    fn refuse(&self, cause: String) -> BackupError {
+        BackupError::Split { bucket_count: self.bucket_count, cause }
+    }
+}
+
+/// Writes the logs of the new buckets that replace one old bucket.
+pub(super) struct SplitWriter<'a, 'b> {
+    io: &'a Io,
+    moment: &'a Moment,
+    split: &'a mut Split<'b>,
+    source: &'a LogFiles<'a>,
+    old_count: u16,
+    /// The new buckets in the order of their ids. The first one has the id of the old bucket.
+    parts: Vec<Part<'a>>,
+    /// The removals of the old bucket at the snapshot, if the backup uses trims.
+    removed: Option<&'a RemovalState>,
+    /// The append time of the last transaction that was read.
+    time_ns: u64,
+}
+
+impl<'a, 'b> SplitWriter<'a, 'b> {
+    /// Creates the new buckets for `source` in the data directory `dir`.
+    pub(super) async fn open(
+        source: &'a LogFiles<'a>,
+        dir: &Path,
+        moment: &'a Moment,
+        split: &'a mut Split<'b>,
+        removed: Option<&'a RemovalState>,
+    ) -> Result<Self, BackupError> {
+        let (io, old_count, mut parts) = (source.io, moment.sizes().bucket_count, Vec::new());
+        for bucket_id in
+            (source.end.place().bucket_id..split.bucket_count).step_by(old_count.into())
+        {
+            parts.push(Part::open(io, dir, Copied::nothing(moment, bucket_id), removed).await?);
+        }
+        Ok(Self { io, moment, split, source, old_count, parts, removed, time_ns: 0 })
+    }
+
+    /// Copies the first `events` events of the old log, and redacts those in `erased`. Returns the ends of the new logs,
+    /// and adds their features to `needs`. Durable on return.
+    pub(super) async fn copy(
+        mut self,
+        mut events: u64,
+        erased: &EventSet,
+        needs: &mut Needs,
+        progress: &mut Progress,
+        on_report: OnReport<'_>,
+    ) -> Result<Vec<Copied>, BackupError> {
+        let mut segment = Copied::nothing(self.moment, self.source.end.place().bucket_id).segment;
+        let mut reader = self.source.reader();
+        while events > 0 {
+            let frames = frames_after(&mut reader, LogPlace::end_of(&segment)).await?;
+            if frames.segment != segment.header().number {
+                segment = ActiveSegment::new(segment.roll().next_header());
+            }
+            for frame in frame::all(&frames.bytes) {
+                let (place, count) = (LogPlace::end_of(&segment), frame.header.event_count.into());
+                segment.follow(&frame.header, place.offset).map_err(|it| place.lacks(it))?;
+                events = events
+                    .checked_sub(count)
+                    .ok_or_else(|| place.lacks("the snapshot ends inside this transaction"))?;
+                progress.events += count;
+                progress.bytes += frame.header.frame_len();
+                self.add(&erased.redact(&frame).map_or(frame, |it| it.frame), place).await?;
+                if events == 0 {
+                    break;
+                }
+            }
+            on_report(Report::Copying(*progress));
+        }
+        self.write_progress().await?;
+        self.check_trims()?;
+        let mut ends = Vec::new();
+        for part in self.parts {
+            ends.push(part.finish(needs).await?);
+        }
+        Ok(ends)
+    }
+
+    async fn add(&mut self, frame: &Frame, place: LogPlace) -> Result<(), BackupError> {
+        match frame.header.kind {
+            FrameKind::Transaction => {}
+            FrameKind::NoOp | FrameKind::Membership => return Ok(()),
+            FrameKind::Control => return Err(self.unsupported("an unknown kind of log entry")),
+        }
+        self.time_ns = append_time_ns(frame).unwrap_or(self.time_ns);
+        // This also holds for the hidden partition, because the bucket count divides the partition count.
+        let partition = frame.header.partition;
+        if partition % self.old_count != place.bucket_id {
+            return Err(place.lacks(format!("partition {partition} belongs to another bucket")));
+        }
+        if has_notes(frame, self.moment.partition_count.into()) {
+            return self.add_notes(frame, place).await;
+        }
+        self.part_of(partition).push(frame.entry()).await
+    }
+
+    fn part_of(&mut self, partition: u16) -> &mut Part<'a> {
+        let nth = usize::from(partition / self.old_count) % self.parts.len();
+        self.parts.get_mut(nth).expect("a remainder is less than the length")
+    }
+
+    /// Fails unless the new logs trim the same events as the old one, and can undo the same trims. They can differ if the
+    /// old bucket had so many pending trims that it extended some of their grace periods.
+    fn check_trims(&self) -> Result<(), BackupError> {
+        let Some(old) = self.removed else { return Ok(()) };
+        let (mut trimmed, mut undoable) = (EventSet::default(), EventSet::default());
+        for part in &self.parts {
+            trimmed.unite(part.removed.select(|it| it.trimmed.clone()));
+            undoable.unite(part.removed.select(|it| it.undoable.clone()));
+        }
+        let is_same = trimmed == old.select(|it| it.trimmed.clone())
+            && undoable == old.select(|it| it.undoable.clone());
+        if is_same || mutant!(self.io, split_keeps_elapsed_in_one_bucket) {
+            return Ok(());
+        }
+        Err(self.unsupported("trims whose grace periods would change"))
+    }
+
+    fn unsupported(&self, what: &str) -> BackupError {
+        let bucket_id = self.source.end.place().bucket_id;
+        self.split.refuse(format!("bucket {bucket_id} of the backup has {what}; {REMEDY}"))
+    }
+}

@@ -1,0 +1,122 @@
+//! Decides which new buckets get each note of an old bucket. A copied note keeps its id, its times and its content.
+
+use sierradb_io::mutant;
+
+use super::{SplitShape, SplitWriter};
+use crate::backup::{BackupError, LogPlace};
+use crate::base::event::PLACEHOLDER_NAME;
+use crate::base::id::uuid_v7_with_partition_hash_in;
+use crate::base::note::{NoteStream, PROGRESS_NAME};
+use crate::base::removal::Removal;
+use crate::segment::event_codec::{EventFlags, NewEventRef, event_keys};
+use crate::segment::frame::Frame;
+
+impl SplitWriter<'_, '_> {
+    pub(super) async fn add_notes(
+        &mut self,
+        frame: &Frame,
+        place: LogPlace,
+    ) -> Result<(), BackupError> {
+        let (key, events) = event_keys(frame).map_err(|it| place.lacks(it))?;
+        for event in events {
+            let event = event.map_err(|it| place.lacks(it))?;
+            let note = NewEventRef {
+                event_id: event.event_id,
+                stream_version: event.stream_version,
+                timestamp_ns: event.timestamp_ns,
+                flags: event.flags,
+                stream_id: event.stream_id,
+                name: event.name,
+                extensions: event.extensions,
+                metadata: event.metadata,
+                payload: event.payload,
+            };
+            match NoteStream::ALL.into_iter().find(|it| it.id().as_bytes() == note.stream_id) {
+                // Ticks and barriers bind only the leaders of the old database. The restored server starts its order
+                // clock after the newest transaction of any bucket.
+                Some(NoteStream::Ticks) => {}
+                Some(NoteStream::Progress) => self.split.groups.add(note.payload),
+                Some(NoteStream::Removals) => self.add_removal(note).await?,
+                None if note.name != PLACEHOLDER_NAME.as_bytes() => return Err(self.unknown(note)),
+                // These notes describe the whole database, or replace a lost note of an unknown stream. They stay in
+                // their bucket.
+                Some(
+                    NoteStream::Features
+                    | NoteStream::Groups
+                    | NoteStream::Users
+                    | NoteStream::Retention,
+                )
+                | None => {
+                    let time_ns = self.time_ns;
+                    self.part_of(place.bucket_id).push_note(key, time_ns, note).await?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    async fn add_removal(&mut self, note: NewEventRef<'_>) -> Result<(), BackupError> {
+        let (removal, time_ns) = (Removal::decode(note.name, note.payload), self.time_ns);
+        match &removal {
+            Some(Removal::Erase(targets) | Removal::Trim(targets) | Removal::Restore(targets)) => {
+                let stays = mutant!(self.io, split_leaves_removals_behind);
+                let part = self.part_of(if stays { 0 } else { targets.partition.get() });
+                part.push_removal(time_ns, note, removal.as_ref()).await
+            }
+            None if note.name != PLACEHOLDER_NAME.as_bytes() => Err(self.unknown(note)),
+            // Elapsed time ages the pending trims of all partitions, and a placeholder undoes them.
+            Some(Removal::Elapsed { .. }) | None => {
+                for part in &mut self.parts {
+                    part.push_removal(time_ns, note, removal.as_ref()).await?;
+                    if mutant!(self.io, split_keeps_elapsed_in_one_bucket) {
+                        break;
+                    }
+                }
+                Ok(())
+            }
+        }
+    }
+
+    /// Ends each new log with the state of the consumer groups in its partitions.
+    pub(super) async fn write_progress(&mut self) -> Result<(), BackupError> {
+        let shape = SplitShape {
+            partitions: (self.moment.partition_count / self.old_count).into(),
+            parts: self.parts.len(),
+            max_transaction_bytes: self.moment.max_transaction_bytes,
+        };
+        let mut payloads = self.split.groups.finish(shape).map_err(|cause| {
+            self.unsupported(&format!(
+                "positions of consumer groups that cannot be divided ({cause})"
+            ))
+        })?;
+        if mutant!(self.io, split_swaps_group_positions) {
+            payloads.reverse();
+        }
+        let stream_id = NoteStream::Progress.id();
+        for (part, payloads) in self.parts.iter_mut().zip(payloads) {
+            for (stream_version, payload) in (0..).zip(&payloads) {
+                let name = if payload.is_empty() { PLACEHOLDER_NAME } else { PROGRESS_NAME };
+                let note = NewEventRef {
+                    event_id: uuid_v7_with_partition_hash_in(self.io, 0),
+                    stream_version,
+                    timestamp_ns: self.time_ns,
+                    flags: EventFlags::TIMESTAMP_ASSIGNED.with(EventFlags::ID_ASSIGNED),
+                    stream_id: stream_id.as_bytes(),
+                    name: name.as_bytes(),
+                    extensions: &[],
+                    metadata: &[],
+                    payload,
+                };
+                part.push_note(part.note_key(), self.time_ns, note).await?;
+            }
+        }
+        Ok(())
+    }
+
+    fn unknown(&self, note: NewEventRef<'_>) -> BackupError {
+        let (name, stream) = (note.name.escape_ascii(), note.stream_id.escape_ascii());
+        self.split.refuse(format!(
+            "the backup has an unknown internal record ('{name}' in '{stream}'); restore it with the version that wrote it"
+        ))
+    }
+}
