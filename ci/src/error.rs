@@ -58,6 +58,9 @@ pub(crate) enum Failure {
         "no row of the selected groups contains the text of --only; run without it to see the names"
     )]
     NoRows,
+    /// A benchmark cannot give a valid result.
+    #[error("failed to measure: {what}")]
+    Measurement { what: String },
     /// A server completed no request during a benchmark measurement.
     #[error("{name} completed no request in its turn; raise --seconds")]
     NoReplies { name: String },

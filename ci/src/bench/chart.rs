@@ -1,6 +1,7 @@
-//! Draws an SVG bar chart of SierraDB's throughput and CPU time in each benchmark, relative to the compared server.
+//! Draws the SVG charts: SierraDB relative to its peers, and the cost of requests by the number of nodes.
 
 use super::rounds::Compared;
+use std::collections::BTreeSet;
 
 const WIDTH: f64 = 860.0;
 const PEER_LEFT: f64 = 336.0;
@@ -11,6 +12,9 @@ const STEP: f64 = 22.0;
 const TOP: f64 = 72.0;
 const BETTER: &str = "#2e7d5b";
 const WORSE: &str = "#c0392b";
+const SIMULATED: &str = "#2b6cb0";
+const PLOT_WIDTH: f64 = 220.0;
+const PLOT_HEIGHT: f64 = 70.0;
 
 const PANELS: [Panel; 2] = [
     Panel {
@@ -35,15 +39,17 @@ struct Panel {
     is_better: fn(f64) -> bool,
 }
 
-/// Renders the chart as SVG. The background is opaque, so that the chart is readable on light and dark pages.
+/// One figure of a cluster of one size.
+pub(super) struct Point {
+    pub(super) name: String,
+    pub(super) nodes: u16,
+    pub(super) value: f64,
+}
+
+/// Draws the throughput and the CPU time of each benchmark as bars.
 pub(super) fn svg(rows: &[Compared]) -> String {
     let bottom = TOP + rows.len() as f64 * STEP;
-    let mut svg = format!(
-        "<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"0 0 {WIDTH} {}\" font-family=\"sans-serif\" font-size=\"11\">\n\
-         <rect width=\"100%\" height=\"100%\" fill=\"#ffffff\"/>\n\
-         <text x=\"12\" y=\"26\" font-size=\"15\" font-weight=\"bold\">SierraDB divided by its peer (the line marks 1)</text>\n",
-        bottom + 8.0
-    );
+    let mut svg = begin("SierraDB divided by its peer (the line marks 1)", bottom + 8.0);
     let tops = || (0..).map(|nth| TOP + f64::from(nth) * STEP).zip(rows);
     for (top, compared) in tops() {
         svg += &text(12.0, top, compared.row.name);
@@ -67,6 +73,74 @@ pub(super) fn svg(rows: &[Compared]) -> String {
         );
     }
     svg + "</svg>\n"
+}
+
+/// Draws a plot for each figure in `real`. The number of nodes is on a logarithmic axis, and values start at zero.
+pub(super) fn by_nodes(real: &[Point], simulated: &[Point]) -> String {
+    let all = || real.iter().chain(simulated);
+    let sizes = BTreeSet::from_iter(all().map(|it| it.nodes));
+    let [least, most] = [sizes.first(), sizes.last()].map(|it| f64::from(*it.unwrap_or(&1)).ln());
+    let mut svg = dot(18.0, 47.0) + &text(28.0, 40.0, "real processes (value above the point)");
+    svg += &(ring(298.0, 47.0) + &text(308.0, 40.0, "simulated (value below the point)"));
+    let mut bottom = TOP;
+    for (nth, name) in (0..).zip(BTreeSet::from_iter(real.iter().map(|it| &it.name))) {
+        let (left, top) = (30.0 + f64::from(nth % 3) * 280.0, TOP + f64::from(nth / 3) * 170.0);
+        bottom = top + 40.0 + PLOT_HEIGHT;
+        let is_shown = |it: &&Point| it.name == *name;
+        let highest = all().filter(is_shown).map(|it| it.value).fold(1.0, f64::max);
+        let x =
+            |nodes| left + (f64::from(nodes).ln() - least) / (most - least).max(1e-9) * PLOT_WIDTH;
+        let place = |it: &Point| (x(it.nodes), bottom - it.value / highest * PLOT_HEIGHT);
+        let label = |it: &Point| ((it.value * 10.0).round() / 10.0).to_string();
+        svg += &format!("<g font-weight=\"bold\">{}</g>\n", text(left - 18.0, top, name));
+        svg += &format!("<path d=\"M{left} {bottom}h{PLOT_WIDTH}\" stroke=\"#bbbbbb\"/>\n");
+        svg += "<g text-anchor=\"middle\">\n";
+        svg.extend(sizes.iter().map(|it| text(x(*it), bottom + 20.0, &it.to_string())));
+        let mut line = String::new();
+        for point in simulated.iter().filter(is_shown) {
+            let (x, y) = place(point);
+            line += &format!("{x:.1},{y:.1} ");
+            svg += &format!(
+                "<g fill=\"{SIMULATED}\">{}{}</g>\n",
+                ring(x, y),
+                text(x, y + 6.0, &label(point))
+            );
+        }
+        svg += &format!(
+            "<polyline points=\"{line}\" fill=\"none\" stroke=\"{SIMULATED}\" stroke-dasharray=\"3\"/>\n"
+        );
+        for point in real.iter().filter(is_shown) {
+            let (x, y) = place(point);
+            svg += &format!(
+                "<g fill=\"{BETTER}\">{}{}</g>\n",
+                dot(x, y),
+                text(x, y - 20.0, &label(point))
+            );
+        }
+        svg += "</g>\n";
+    }
+    begin("Round trips per command and messages per append, by the number of nodes", bottom + 44.0)
+        + &svg
+        + "</svg>\n"
+}
+
+/// Begins a chart. The background is opaque, so that the chart is readable on light and dark pages.
+fn begin(title: &str, height: f64) -> String {
+    format!(
+        "<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"0 0 {WIDTH} {height}\" font-family=\"sans-serif\" font-size=\"11\">\n\
+         <rect width=\"100%\" height=\"100%\" fill=\"#ffffff\"/>\n\
+         <text x=\"12\" y=\"26\" font-size=\"15\" font-weight=\"bold\">{title}</text>\n"
+    )
+}
+
+fn dot(x: f64, y: f64) -> String {
+    format!("<circle cx=\"{x:.1}\" cy=\"{y:.1}\" r=\"3\" fill=\"{BETTER}\"/>\n")
+}
+
+fn ring(x: f64, y: f64) -> String {
+    format!(
+        "<circle cx=\"{x:.1}\" cy=\"{y:.1}\" r=\"5.5\" fill=\"none\" stroke=\"{SIMULATED}\"/>\n"
+    )
 }
 
 fn text(left: f64, top: f64, text: &str) -> String {

@@ -21,7 +21,7 @@ pub(crate) struct Options {
     /// Measured seconds per round [default: 1.5; 2 with --grown at the small scale; 3 at the full scale and with --cluster]
     #[arg(long)]
     seconds: Option<f64>,
-    /// Number of streams of ten events in the groups warm, fields, cycle, cold, replays and groups
+    /// Number of streams of ten events in the groups warm, fields, cycle, cold, replays and groups; with --nodes, the number of events to replay
     #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u64).range(1_000..))]
     pub(super) streams: u64,
     /// Number of events for measuring memory use; 0 skips the measurement
@@ -51,6 +51,15 @@ pub(crate) struct Options {
     /// Compare a three-node cluster with a single node, instead of with the peers
     #[arg(long)]
     pub(super) cluster: bool,
+    /// With --cluster, measure clusters of these sizes instead, for example 9,3,24. The rows round-trips and segments use each size; replay, capacity, freeze, slow-node and dropped use the first
+    #[arg(long, requires = "cluster", value_delimiter = ',', value_parser = clap::value_parser!(u16).range(3..=32))]
+    pub(super) nodes: Vec<u16>,
+    /// With --nodes, the milliseconds that a proxy adds to each round trip between nodes
+    #[arg(long, requires = "nodes", default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..=200))]
+    pub(super) delay_ms: u32,
+    /// With --nodes, add the figures from `sim scale --out FILE` to the chart scale.svg
+    #[arg(long, requires = "nodes", value_name = "FILE")]
+    pub(super) simulated: Option<PathBuf>,
     /// Compare the peer with itself, to see how far noise moves the ratio from 1.0 on this machine
     #[arg(long, conflicts_with_all = ["cluster", "binary"])]
     pub(super) noise: bool,

@@ -5,7 +5,9 @@ use super::report::{self, micros};
 use super::rounds::Results;
 use super::rows::Group;
 use super::sides::Bench;
-use super::{chart, cluster, cold, conditions, disk, footprint, groups, grown, replays, warm};
+use super::{
+    chart, cluster, cold, conditions, disk, footprint, groups, grown, replays, scale, warm,
+};
 use crate::dist;
 use crate::error::Failure;
 use std::path::Path;
@@ -26,7 +28,9 @@ pub(crate) fn run(root: &Path, options: &Options) -> Result<(), Failure> {
     }
     let bench = Bench { root, options, dir: root.join("target/bench/data") };
     bench.clear()?;
-    let (name, (markdown, missed)) = if options.cluster {
+    let (name, (markdown, missed)) = if !options.nodes.is_empty() {
+        ("bench-scale.md", scale::measure(&bench)?)
+    } else if options.cluster {
         ("bench-cluster.md", cluster::measure(&bench)?)
     } else if options.grown {
         ("bench-grown.md", grown::Run::new(&bench)?.measure()?)
@@ -78,7 +82,7 @@ fn measure_appends(bench: &Bench<'_>, results: &mut Results) -> Result<(), Failu
     Ok(())
 }
 
-fn write(bench: &Bench<'_>, name: &str, text: &str) -> Result<(), Failure> {
+pub(super) fn write(bench: &Bench<'_>, name: &str, text: &str) -> Result<(), Failure> {
     let out = bench.root.join(&bench.options.out);
     std::fs::create_dir_all(&out).map_err(Failure::file(&out))?;
     let path = out.join(name);

@@ -1,7 +1,7 @@
 //! The time from sending an append to receiving its event, through a blocked `EGROUP READ` and through `ESUB`.
 
-use super::connection::Connection;
 use super::worker::{self, Worker};
+use crate::bench::connection::Connection;
 use crate::bench::histogram::Histogram;
 use crate::bench::page::Mark;
 use crate::bench::request::{Kind, command};

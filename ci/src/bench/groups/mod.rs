@@ -1,7 +1,6 @@
 //! Benchmarks of consumer groups: their throughput, their latency, and their cost while they are idle.
 
 mod backlog;
-mod connection;
 mod idle;
 mod latency;
 mod run;

@@ -1,6 +1,6 @@
 //! A worker of a consumer group in SierraDB or Redis, and the numbered events that it receives.
 
-use super::connection::Connection;
+use crate::bench::connection::Connection;
 use crate::bench::request::{EVENT_NAME, Kind, PAYLOAD_BYTES, command};
 use crate::bench::server::Server;
 use crate::error::Failure;
