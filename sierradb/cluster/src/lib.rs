@@ -50,6 +50,7 @@ pub use membership::rebalance::{Holders, rebalance};
 pub use membership::record::new_name;
 pub use membership::table::{AmendError, Charter, NodeState};
 pub use membership::welcome::Welcome;
+pub use membership::zone::{InvalidZone, Zone};
 pub use message::report::{CopyBytes, Movement, Stage};
 pub use node::Node;
 pub use read::watermarks::BucketWatch;

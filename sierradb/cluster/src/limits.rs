@@ -179,8 +179,13 @@ pub const REPORT_STALE: Duration = Duration::from_secs(4);
 /// A replica that has sent its leader nothing for this many ticks does not count as caught up.
 pub const SILENT_TICKS: u32 = 10;
 
-/// A node normally copies only one bucket at a time. If that copy (a Raft learner) has applied no entry for this many
-/// ticks, the node may start copying another bucket.
+/// Maximum length of a zone's name, which is that of a Kubernetes label value.
+pub const MAX_ZONE_BYTES: usize = 63;
+
+/// Maximum number of buckets that a node copies at once. Further buckets wait.
+pub const MAX_COPIES: usize = 4;
+
+/// A copy (a Raft learner) that has applied no entry for this many ticks no longer counts toward [`MAX_COPIES`].
 pub const FORSAKEN_TICKS: u32 = 50;
 
 /// Default rate at which a leader reads its log for the learners of a bucket.

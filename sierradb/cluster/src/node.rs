@@ -355,6 +355,11 @@ impl Shared {
             if before.table.row(node).is_none_or(|old| old.state != state) {
                 tracing::info!("node {} is {}", index_of(node), state.name());
             }
+            if let Some(zone) =
+                table.zone_of(node).filter(|it| before.table.zone_of(node) != Some(it))
+            {
+                tracing::info!("node {} is in zone {}", index_of(node), zone.as_str());
+            }
             self.peers().entry(node).or_insert(NodeView::unheard(node, state)).state = state;
         }
         *lock(&self.layout) = Arc::new(Layout::new(table.clone()));

@@ -20,6 +20,7 @@ use crate::membership::record::{Record, new_name};
 use crate::membership::table::{Charter, Table};
 use crate::membership::trust::Trust;
 use crate::membership::welcome::Welcome;
+use crate::membership::zone::Zone;
 use crate::node::Node;
 
 /// The configuration of a node.
@@ -42,6 +43,8 @@ pub struct NodeOptions {
     pub replace_after: Duration,
     /// How fast a leader reads the log of a bucket for new replicas.
     pub copy_bytes_per_second: u64,
+    /// The zone that this node runs in.
+    pub zone: Option<Zone>,
 }
 
 /// How a directory becomes a member of a cluster.
@@ -122,6 +125,7 @@ impl NodeOptions {
             first_start_wait: Duration::ZERO,
             replace_after: DEFAULT_REPLACE_AFTER,
             copy_bytes_per_second: DEFAULT_COPY_BYTES_PER_SECOND,
+            zone: None,
         }
     }
 

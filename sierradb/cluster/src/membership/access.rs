@@ -155,6 +155,9 @@ impl Shared {
             extras.order_clock_ns = self.database.order_clock_ns();
             extras.enabled = self.database.features().names().map(str::to_owned).collect();
         }
+        if sierradb_io::mutant!(self.io, greeting_drops_zones) {
+            greeting.zones.iter_mut().for_each(|zones| zones.table = None);
+        }
         greeting
     }
 

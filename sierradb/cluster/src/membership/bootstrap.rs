@@ -175,7 +175,7 @@ impl Applicant<'_> {
         greeting: &Greeting,
     ) -> Result<Option<Table>, JoinError> {
         let (own, dir) = (self.link.local(), &self.options.dir);
-        let table = greeting.table().cloned();
+        let table = greeting.table();
         let table = table.unwrap_or_else(|| first_table(self.charter, &greeting.members));
         let is_meant =
             self.charter.identity.is_nil() || self.charter.identity == table.charter.identity;

@@ -9,7 +9,7 @@ use sierradb_io::{mutant, site};
 use super::gossip::Leader;
 use super::ids::{has_part, is_removed, node_of};
 use super::table::NodeState;
-use crate::limits::HOST_AGAIN;
+use crate::limits::{HOST_AGAIN, MAX_COPIES};
 use crate::node::Shared;
 use crate::replication::handle::ReplicaHandle;
 
@@ -67,12 +67,13 @@ impl Shared {
         is_out && !self.is_wished(bucket_id)
     }
 
-    /// Returns the bucket, replica id and membership of the next replica that a leader has asked this node to create. A
-    /// node copies one bucket at a time, because each copy runs at the full allowed rate.
+    /// Returns the bucket, replica id and membership of the next replica that a leader has asked this node to create.
     fn invitation(&self) -> Option<(u16, u64, Membership)> {
         let state = self.layout().table.row(self.id())?.state;
-        let is_copying = self.replicas.all().iter().any(|handle| self.is_copying(handle));
-        if is_copying || matches!(state, NodeState::Draining | NodeState::Leaving) {
+        let copies = self.replicas.all().iter().filter(|handle| self.is_copying(handle)).count();
+        // Each copy needs disk space until it is compacted, so a nearly full disk gets one at a time.
+        let most = if self.database.is_near_reserve() { 1 } else { MAX_COPIES };
+        if copies >= most || matches!(state, NodeState::Draining | NodeState::Leaving) {
             return None;
         }
         let reports = self.gossip.fresh(self.io.clock().now());

@@ -7,7 +7,7 @@
 //! The table determines the target placement of each bucket ([`placement`], [`rebalance`]). The leader of a bucket moves
 //! its replicas toward that target one step at a time ([`plan`], [`reconcile`]), and each node creates and deletes its
 //! own replicas accordingly ([`hosting`]). [`balance`] and [`handover`] spread leadership, and [`space`] deals
-//! with full disks.
+//! with full disks. Once [`zoning`] has recorded the [`zone`] of each node, [`spread`] computes the placement.
 //!
 //! # Invariants
 //!
@@ -34,7 +34,10 @@ pub(crate) mod reconcile;
 pub(crate) mod record;
 pub(crate) mod registry;
 pub(crate) mod space;
+pub(crate) mod spread;
 mod starvation;
 pub(crate) mod table;
 pub(crate) mod trust;
 pub(crate) mod welcome;
+pub(crate) mod zone;
+pub(crate) mod zoning;

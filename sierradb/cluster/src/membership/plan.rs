@@ -17,10 +17,13 @@
 
 mod recompute;
 
+use std::cmp::Reverse;
+
 use sierradb::replica::{MAX_CHANGED_MEMBERS, Membership};
 use sierradb_io::{MutantFlag, NodeId};
 
 use super::ids::{node_of, replica_id};
+use super::zone::Zones;
 
 /// A leader's view of its bucket.
 pub(crate) struct Situation<'a> {
@@ -37,6 +40,7 @@ pub(crate) struct Situation<'a> {
     pub(crate) lost: Vec<u64>,
     /// Nodes that can be given a replica now.
     pub(crate) reachable: &'a [NodeId],
+    pub(crate) zones: Option<&'a Zones>,
     pub(crate) bugs: Bugs,
 }
 
@@ -179,11 +183,21 @@ impl Situation<'_> {
     }
 
     /// Returns the best voter to remove among those that are lost or outside the target placement. Prefers lost, then
-    /// dead, then lagging voters, and picks the leader last.
+    /// dead voters, then those in the zone with the most voters, then lagging ones, and picks the leader last.
     fn outgoing(&self) -> Option<u64> {
+        let in_zone = |id: u64| {
+            let nodes: Vec<_> = self.members.voters.iter().copied().map(node_of).collect();
+            self.zones.map(|zones| zones.count_with(node_of(id), &nodes))
+        };
         let outgoing = self.members.voters.iter().copied().filter(|id| !self.stays(*id));
         outgoing.min_by_key(|id| {
-            (!self.lost.contains(id), !self.is_dead(*id), self.level.contains(id), *id == self.own)
+            (
+                !self.lost.contains(id),
+                !self.is_dead(*id),
+                Reverse(in_zone(*id)),
+                self.level.contains(id),
+                *id == self.own,
+            )
         })
     }
 

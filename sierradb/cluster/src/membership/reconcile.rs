@@ -184,6 +184,7 @@ impl Leading {
             level: progress.iter().filter(is_level).map(|it| it.id).collect(),
             lost: progress.iter().filter(is_lost).map(|it| it.id).collect(),
             reachable: &look.reachable,
+            zones: table.zones.as_ref(),
             bugs: Bugs {
                 leaves_two_voters: mutant_flag!(io, second_node_votes),
                 removes_first: mutant_flag!(io, working_voter_leaves_first),

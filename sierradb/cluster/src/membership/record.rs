@@ -14,6 +14,7 @@ use tokio::sync::oneshot;
 use uuid::Uuid;
 
 use super::table::Table;
+use super::zone::Zones;
 use crate::limits::REMEMBERED_LIVES;
 
 /// File name inside the data directory.
@@ -64,6 +65,9 @@ pub(crate) struct Record {
     /// The latest node table (list of cluster members) that this node knows. Release 0.4.0 does not write this field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) table: Option<Table>,
+    /// The zones of `table`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    zones: Option<Zones>,
 }
 
 /// The last known state of a member.
@@ -110,6 +114,7 @@ impl Record {
             first_order_ns: None,
             members: BTreeMap::new(),
             table: None,
+            zones: None,
         }
     }
 
@@ -143,6 +148,7 @@ impl Record {
             self.members.insert(name, known.unwrap_or(Member { incarnation, ..Member::default() }));
         }
         self.format = if table.version > 0 { 2 } else { self.format };
+        self.zones.clone_from(&table.zones);
         self.table = Some(table);
     }
 
@@ -202,10 +208,11 @@ impl Record {
         if last != actual {
             return Err(format!("bad checksum: last line is {last:?}, expected {actual:?}"));
         }
-        let record: Self = toml::from_str(content).map_err(|error| error.to_string())?;
+        let mut record: Self = toml::from_str(content).map_err(|error| error.to_string())?;
         if !(1..=2).contains(&record.format) {
             return Err(format!("it has format {}, this version reads 1 and 2", record.format));
         }
+        record.table = record.table.map(|table| table.with_zones(record.zones.clone()));
         Ok(record)
     }
 

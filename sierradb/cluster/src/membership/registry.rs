@@ -202,7 +202,9 @@ impl Shared {
         }
         let asked = self.calls.ask(leader, Content::Amend(amendment)).ok()?;
         match self.io.timeout(CALL_TIMEOUT, asked).await? {
-            Ok(Content::Amended(outcome)) => outcome,
+            Ok(Content::Amended(outcome, zones)) => {
+                Some(outcome?.map(|table| table.with_zones(zones)))
+            }
             _ => None,
         }
     }
@@ -210,6 +212,20 @@ impl Shared {
     /// Amends the table as the leader of bucket 0. Returns `None` once this node does not lead. The caller must apply a
     /// timeout.
     async fn amend_here(&self, amendment: Amendment) -> Option<Result<Table, AmendError>> {
+        let change = |table: &Table| {
+            let next = table.amended(amendment)?;
+            self.io
+                .recompute(|_| next.iter().for_each(|next| table.check_amended(amendment, next)));
+            Ok(next)
+        };
+        self.change_table(change).await
+    }
+
+    /// Like [`Self::amend_here`], but proposes the table that `change` returns, until it returns none.
+    pub(super) async fn change_table(
+        &self,
+        change: impl Fn(&Table) -> Result<Option<Table>, AmendError>,
+    ) -> Option<Result<Table, AmendError>> {
         let handle = self.replicas.active(TABLE_BUCKET)?;
         loop {
             if let Some(node) = self.outdated_peer() {
@@ -222,7 +238,7 @@ impl Shared {
             }
             let table = self.layout().table.clone();
             if table.version >= members.table_index || mutant!(self.io, old_table_amended) {
-                let next = match table.amended(amendment) {
+                let next = match change(&table) {
                     Ok(Some(next)) => next,
                     Ok(None) => return Some(Ok(table)),
                     Err(AmendError::TooFew { .. })
@@ -232,7 +248,6 @@ impl Shared {
                     }
                     Err(error) => return Some(Err(error)),
                 };
-                self.io.recompute(|_| table.check_amended(amendment, &next));
                 let (term, table) = (status.leadership.term, Some(next.encode()));
                 let proposal = Proposal { term, next: repeated(&members), table };
                 handle.put(|inbox| inbox.proposal = Some(proposal));
@@ -262,7 +277,7 @@ impl Shared {
     /// automatic changes of node states, such as activating new nodes. Never returns.
     pub(crate) async fn keep_table(self: Arc<Self>) {
         let (begun, mut seen) = (self.io.clock().now(), BTreeMap::<NodeId, Mono>::new());
-        let mut has_warned = false;
+        let (mut has_warned, mut has_zoning_failed) = (false, false);
         loop {
             self.io.sleep(RECONCILE_LOOK).await;
             let failure = self.read_table().await;
@@ -273,9 +288,23 @@ impl Shared {
             let (now, layout) = (self.io.clock().now(), self.layout());
             let last_seen = |(node, is_up): (NodeId, bool)| {
                 let unseen = if layout.table.version == 0 { begun } else { now };
-                (node, if is_up { now } else { seen.get(&node).copied().unwrap_or(unseen) })
+                // The downtime of a node starts again when its zone returns. Otherwise, the first node to return would
+                // get all replicas of that zone.
+                let is_awaited = || {
+                    layout.table.awaits_zone(node, |it| self.is_up(it))
+                        && !mutant!(self.io, lost_zone_recreated)
+                };
+                (
+                    node,
+                    if is_up || is_awaited() {
+                        now
+                    } else {
+                        seen.get(&node).copied().unwrap_or(unseen)
+                    },
+                )
             };
-            seen = self.peers().values().map(|it| last_seen((it.node, it.is_up))).collect();
+            let peers: Vec<_> = self.peers().values().map(|it| (it.node, it.is_up)).collect();
+            seen = peers.into_iter().map(last_seen).collect();
             if !self.replicas.handle(TABLE_BUCKET).is_some_and(|handle| handle.leads()) {
                 continue;
             }
@@ -286,6 +315,12 @@ impl Shared {
             if let Some(amendment) = layout.table.rows.iter().find_map(advance) {
                 self.io.timeout(CALL_TIMEOUT, self.amend_here(amendment)).await;
             }
+            let failure =
+                Node { shared: Arc::clone(&self), local_reads: None }.record_zones().await.err();
+            if let (Some(error), false) = (&failure, has_zoning_failed) {
+                tracing::warn!(%error, "failed to record the zones of the nodes; retrying");
+            }
+            has_zoning_failed = failure.is_some();
         }
     }
 
@@ -300,7 +335,10 @@ impl Shared {
     ) -> Option<Option<NodeState>> {
         let is_up = |node: &NodeId| self.peers().get(node).is_some_and(|peer| peer.is_up);
         let away = now.since(*seen.get(&row.node())?);
+        // A new node gets no replicas until its zone is known, because it may share a zone with any other node.
+        let lacks_zone = table.zones.is_some() && table.zone_of(row.node()).is_none();
         match row.state {
+            NodeState::Joining if lacks_zone && is_up(&row.node()) => None,
             NodeState::Joining | NodeState::Gone if is_up(&row.node()) => {
                 Some(Some(NodeState::Active))
             }
@@ -340,7 +378,8 @@ pub(crate) fn answer(shared: &Arc<Shared>, id: CallId, amendment: Amendment) {
     let node = Arc::clone(shared);
     let body = async move {
         let outcome = node.amend_here(amendment).await;
-        node.calls.answer(id, Content::Amended(outcome));
+        let zones = outcome.as_ref().and_then(|it| it.as_ref().ok()?.zones.clone());
+        node.calls.answer(id, Content::Amended(outcome, zones));
     };
     shared.serve("amend", id.peer, body);
 }

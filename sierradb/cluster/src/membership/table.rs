@@ -6,6 +6,8 @@
 
 mod recompute;
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 use sierradb_io::NodeId;
 use uuid::Uuid;
@@ -13,6 +15,8 @@ use uuid::Uuid;
 use super::ids::index_of;
 use super::placement::{PlacementNode, place};
 use super::rebalance::{Holders, rebalance};
+use super::spread::spread;
+use super::zone::{Zone, Zones};
 use crate::limits::MAX_NODE;
 
 /// The settings that are fixed when a cluster is created.
@@ -45,12 +49,16 @@ pub(crate) struct Table {
     next_node: u32,
     /// Whether replica moves are paused.
     pub(crate) is_paused: bool,
-    /// The target placement of replicas when a node last joined or was removed; empty until that first happens. Outages
+    /// The target placement of replicas at the last join, removal or change of zones; empty before the first. Outages
     /// and drains do not update it, so a node that returns, or whose drain is cancelled, gets its old buckets back.
     holders: Vec<Vec<u32>>,
     pub(crate) charter: Charter,
     /// The nodes, sorted by id.
     pub(crate) rows: Vec<Row>,
+    /// The zones of the nodes; `None` until all nodes have had one. The released encoding cannot gain a field, so every
+    /// message and file that contains a table must carry the zones separately, in a trailer.
+    #[serde(skip)]
+    pub(crate) zones: Option<Zones>,
 }
 
 /// A node's entry in the table.
@@ -211,22 +219,65 @@ impl Table {
             holders: Vec::new(),
             charter,
             rows: rows.collect(),
+            zones: None,
         }
     }
 
     pub(crate) fn encode(&self) -> Vec<u8> {
-        postcard::to_extend(self, Vec::new()).expect("a table is plain data")
+        self.put_trailer(postcard::to_extend(self, Vec::new()).expect("a table is plain data"))
     }
 
     /// Decodes the table from the log entry with index `version`.
     pub(crate) fn decode(version: u64, bytes: &[u8]) -> Option<Self> {
-        postcard::from_bytes(bytes).ok().map(|table| Self { version, ..table })
+        let (table, trailer) = postcard::take_from_bytes(bytes).ok()?;
+        Self { version, ..table }.with_trailer(trailer)
+    }
+
+    /// Appends the zones, if there are any, to an encoding that contains this table.
+    pub(super) fn put_trailer(&self, bytes: Vec<u8>) -> Vec<u8> {
+        match self.zones {
+            Some(_) => postcard::to_extend(&self.zones, bytes).expect("zones are plain data"),
+            None => bytes,
+        }
+    }
+
+    /// Returns this table with the zones in `trailer`, or `None` if they are invalid.
+    pub(super) fn with_trailer(self, trailer: &[u8]) -> Option<Self> {
+        let zones = if trailer.is_empty() { None } else { postcard::from_bytes(trailer).ok()? };
+        Some(self.with_zones(zones))
+    }
+
+    /// Returns this table with the zones that were stored or sent beside it.
+    pub(super) fn with_zones(self, zones: Option<Zones>) -> Self {
+        Self { zones, ..self }
     }
 
     /// Returns true if this table is a newer version than `other` and belongs to the same cluster.
+    ///
+    /// An older release that tries to join drops the zones from the tables that it stores and sends. Such a copy never
+    /// replaces a table with zones, and the complete table of the same version replaces it.
     pub(crate) fn follows(&self, other: &Self) -> bool {
         let names = |it: &Self| (it.charter.cluster, it.charter.identity, it.charter.bucket_count);
-        self.version > other.version && names(self) == names(other)
+        let is_newer = match (&self.zones, &other.zones) {
+            (None, Some(_)) => false,
+            (Some(_), None) => self.version >= other.version,
+            _ => self.version > other.version,
+        };
+        is_newer && names(self) == names(other)
+    }
+
+    pub(crate) fn zone_of(&self, node: NodeId) -> Option<&Zone> {
+        self.zones.as_ref()?.of(node)
+    }
+
+    /// Returns whether the replicas of the active node `node` must wait for its zone to return. That is so if the whole
+    /// zone is down, and the other zones are too few to take one replica each.
+    pub(super) fn awaits_zone(&self, node: NodeId, is_up: impl Fn(NodeId) -> bool) -> bool {
+        let Some(zone) = self.zone_of(node) else { return false };
+        let active = self.active();
+        let up: BTreeSet<_> =
+            active.iter().filter(|it| is_up(**it)).filter_map(|it| self.zone_of(*it)).collect();
+        active.contains(&node) && !up.contains(zone) && up.len() < self.charter.factor.into()
     }
 
     pub(crate) fn row(&self, node: NodeId) -> Option<&Row> {
@@ -249,12 +300,15 @@ impl Table {
         let nodes = |it: &Vec<u32>| it.iter().copied().map(NodeId).collect();
         let before = match self.holders.len() == usize::from(charter.bucket_count) {
             true => self.holders.iter().map(nodes).collect(),
-            false if charter.founders().eq(active.iter().copied()) => {
+            false if self.zones.is_none() && charter.founders().eq(active.iter().copied()) => {
                 return charter.first_holders();
             }
             false => charter.first_holders(),
         };
-        rebalance(&before, &active, charter.factor, charter.seed())
+        match &self.zones {
+            Some(zones) => spread(before, &active, zones, charter),
+            None => rebalance(&before, &active, charter.factor, charter.seed()),
+        }
     }
 
     /// Returns the amended table, with `version` not yet updated, or `None` if nothing changes.
@@ -284,12 +338,32 @@ impl Table {
                 }
                 next.check_copies(self, node)?;
                 if next != *self && (from == NodeState::Joining || to.is_none()) {
-                    let numbers = |it: Vec<NodeId>| it.into_iter().map(|node| node.0).collect();
-                    next.holders = next.wish().into_iter().map(numbers).collect();
+                    next.store_placement();
                 }
             }
             Amendment::Pause(is_paused) => next.is_paused = is_paused,
         }
+        self.changed_to(next)
+    }
+
+    /// Like [`Self::amended`], but replaces the zones.
+    pub(crate) fn rezoned(&self, zones: Zones) -> Result<Option<Self>, AmendError> {
+        let mut next = self.clone().with_zones(Some(zones));
+        next.store_placement();
+        self.changed_to(next)
+    }
+
+    /// Makes the target placement the base of later ones, and drops the zones of removed nodes.
+    fn store_placement(&mut self) {
+        if let Some(zones) = &mut self.zones {
+            zones.0.retain(|node, _| self.rows.iter().any(|row| row.node() == *node));
+        }
+        let numbers = |it: Vec<NodeId>| it.into_iter().map(|node| node.0).collect();
+        self.holders = self.wish().into_iter().map(numbers).collect();
+    }
+
+    /// Checks the size of `next`, and returns it if it differs from this table.
+    fn changed_to(&self, next: Self) -> Result<Option<Self>, AmendError> {
         let (len, most) = (next.encode().len() as u64, self.charter.segment_size_bytes / 4);
         if len > most && len > self.encode().len() as u64 {
             return Err(AmendError::TooLarge { len, most });
@@ -329,6 +403,7 @@ impl Table {
 pub(crate) mod tests {
     use super::NodeState::{Active, Draining, Gone, Joining, Leaving};
     use super::*;
+    use crate::membership::zone::tests::zones;
 
     pub(crate) fn table(nodes: u16, factor: u16) -> Table {
         let charter = Charter {
@@ -348,6 +423,39 @@ pub(crate) mod tests {
         let next = table.amended(amendment).unwrap().expect("it is new");
         assert_eq!(next.amended(amendment), Ok(None), "{amendment:?} may be repeated");
         next
+    }
+
+    #[test]
+    fn zones_follow_the_released_encoding_and_a_truncated_trailer_is_refused() {
+        let (plain, zoned) = (table(3, 3), table(3, 3).with_zones(Some(zones("abc"))));
+        let bytes = zoned.encode();
+        assert_eq!(
+            bytes,
+            [plain.encode(), b"\x01\x03\x01\x01a\x02\x01b\x03\x01c".to_vec()].concat()
+        );
+        assert_eq!(Table::decode(0, &bytes), Some(zoned));
+        assert_eq!(Table::decode(0, &bytes[..bytes.len() - 1]), None);
+        assert!(crate::codecs::decode_table(&bytes));
+    }
+
+    #[test]
+    fn a_table_whose_zones_an_older_release_has_dropped_gives_way_to_the_complete_one() {
+        let plain = |version| Table { version, ..table(3, 3) };
+        let zoned = |version| plain(version).with_zones(Some(zones("abc")));
+        assert!(zoned(5).follows(&plain(5)) && zoned(6).follows(&zoned(5)));
+        assert!(!plain(6).follows(&zoned(5)));
+        assert!(!zoned(4).follows(&plain(5)) && !zoned(5).follows(&zoned(5)));
+    }
+
+    #[test]
+    fn replicas_wait_for_a_lost_zone_unless_enough_other_zones_are_up() {
+        let awaits = |letters, down| {
+            table(6, 3).with_zones(Some(zones(letters))).awaits_zone(NodeId(1), |it| it.0 > down)
+        };
+        assert!(awaits("aabbcc", 2));
+        assert!(!awaits("aabbcc", 1));
+        assert!(!awaits("aabbcd", 2));
+        assert!(!table(6, 3).awaits_zone(NodeId(1), |_| false));
     }
 
     #[test]

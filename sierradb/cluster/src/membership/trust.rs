@@ -20,6 +20,7 @@ use super::access::{Access, Secret};
 use super::ids::index_of;
 use super::record::{Member, Record};
 use super::table::Table;
+use super::zone::{Zone, Zones};
 use crate::limits::NOTE_AGAIN;
 use crate::message::rpc::{Content, Envelope};
 use crate::start::NodeOptions;
@@ -63,6 +64,18 @@ pub(crate) struct Greeting {
     /// The fields added in protocol version 1. Release 0.5.0 neither sends nor reads them.
     #[serde(deserialize_with = "if_there")]
     pub(super) extras: Option<Extras>,
+    /// The zones. Release 0.6.0 neither sends nor reads them.
+    #[serde(deserialize_with = "if_there")]
+    pub(super) zones: Option<ZoneTrailer>,
+}
+
+/// The part of a greeting that is sent by releases which support zones.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub(super) struct ZoneTrailer {
+    /// The zone that the sender was started with.
+    own: Option<Zone>,
+    /// The zones of the sender's node table.
+    pub(super) table: Option<Zones>,
 }
 
 /// The part of a greeting that nodes send from protocol 1 on.
@@ -97,7 +110,7 @@ pub(super) struct Sequel {
 
 /// Deserializes an optional field at the end of a message. Returns `None` if it is missing, as in messages from earlier
 /// releases.
-pub(super) fn if_there<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
+pub(crate) fn if_there<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
     deserializer: D,
 ) -> Result<Option<T>, D::Error> {
     Ok(Option::deserialize(deserializer).unwrap_or(None))
@@ -125,6 +138,10 @@ impl Greeting {
                 enabled: Vec::new(),
                 order_clock_ns: 0,
             }),
+            zones: Some(ZoneTrailer {
+                own: options.zone.clone(),
+                table: record.table.as_ref().and_then(|table| table.zones.clone()),
+            }),
         }
     }
 
@@ -132,6 +149,7 @@ impl Greeting {
     pub(crate) fn set_table(&mut self, table: &Table) {
         self.members = table.rows.iter().map(|row| (row.node().0, row.incarnation)).collect();
         self.sequel = Some(Sequel { table: Some(table.clone()) });
+        self.zones.iter_mut().for_each(|it| it.table.clone_from(&table.zones));
     }
 
     pub(crate) fn encode(self) -> Bytes {
@@ -160,7 +178,7 @@ impl Greeting {
 
     /// Returns the greeting as release 0.5.0, which has protocol 0, reads and sends it.
     pub(crate) fn without_extras(self) -> Self {
-        Self { extras: None, ..self }
+        Self { extras: None, zones: None, ..self }
     }
 
     /// Returns the sender's order clock, or 0 if the sender's release does not send one.
@@ -173,8 +191,15 @@ impl Greeting {
         (self.members.is_empty() && !self.is_outdated()).then_some(self.incarnation)
     }
 
-    pub(super) fn table(&self) -> Option<&Table> {
-        self.sequel.as_ref()?.table.as_ref()
+    /// Returns the zone that the sender was started with.
+    pub(super) fn zone(&self) -> Option<&Zone> {
+        self.zones.as_ref()?.own.as_ref()
+    }
+
+    /// Returns the sender's node table, including its zones.
+    pub(super) fn table(&self) -> Option<Table> {
+        let zones = self.zones.as_ref().and_then(|it| it.table.clone());
+        Some(self.sequel.as_ref()?.table.clone()?.with_zones(zones))
     }
 
     /// Returns true if the sender's startup history includes the last startup recorded in `known`. Also true if `known`
@@ -319,7 +344,7 @@ impl Trust {
             return Err(KEY_CHANGED);
         }
         if let Some(table) = greeting.table() {
-            self.adopt(table, link).await?;
+            self.adopt(&table, link).await?;
         }
         let known = self.record.member(peer).cloned();
         let known = self.check(known, greeting).inspect_err(|reason| {
@@ -442,6 +467,7 @@ mod tests {
     use super::*;
     use crate::membership::table::Amendment;
     use crate::membership::table::tests::table;
+    use crate::membership::zone::tests::zones;
 
     /// A link that never delivers anything.
     struct NoLink;
@@ -477,6 +503,7 @@ mod tests {
             asks_back: false,
             sequel: None,
             extras: None,
+            zones: None,
         }
     }
 
@@ -534,6 +561,23 @@ mod tests {
             (postcard::from_bytes(&bytes), postcard::from_bytes(&bytes)),
             (Ok(old), Ok(new))
         );
+    }
+
+    #[test]
+    fn greetings_carry_zones_and_are_compatible_with_release_0_6() {
+        let mut record = Record::fresh(NodeId(1), Uuid::from_u128(1));
+        record.set_table(table(3, 3).with_zones(Some(zones("abc"))));
+        let beginning = crate::Beginning::Alone { factor: 3 };
+        let mut options = NodeOptions::new("/data".into(), Default::default(), beginning);
+        options.zone = Zone::try_from("d".to_owned()).ok();
+        let bytes = postcard::to_extend(&Greeting::new(&record, &options), Vec::new()).unwrap();
+        let new: Greeting = postcard::from_bytes(&bytes).unwrap();
+        assert_eq!((new.table(), new.zone()), (record.table, options.zone.as_ref()));
+        let Greeting { incarnation, boot, lives, members, sequel, extras, .. } = new.clone();
+        let old = (incarnation, boot, lives, members, String::new(), true, sequel, extras);
+        let old = postcard::to_extend(&old, Vec::new()).unwrap();
+        assert!(bytes.starts_with(&old));
+        assert_eq!(postcard::from_bytes(&old), Ok(Greeting { zones: None, ..new }));
     }
 
     #[test]

@@ -50,7 +50,7 @@ impl Welcome {
             else {
                 continue;
             };
-            let Some(table) = greeting.table().cloned() else { continue };
+            let Some(table) = greeting.table() else { continue };
             table.row(link.local())?;
             let order_clock_ns = greeting.order_clock_ns();
             let details =
@@ -114,12 +114,14 @@ impl Welcome {
     /// # Panics
     /// Does not panic in practice, because plain data always serializes.
     pub fn encode(&self) -> Vec<u8> {
-        postcard::to_extend(self, Vec::new()).expect("a welcome is plain data")
+        self.table
+            .put_trailer(postcard::to_extend(self, Vec::new()).expect("a welcome is plain data"))
     }
 
     /// Decodes a welcome. Returns `None` if it is invalid.
     pub fn decode(bytes: &[u8]) -> Option<Self> {
-        let welcome: Self = postcard::from_bytes(bytes).ok()?;
+        let (mut welcome, trailer) = postcard::take_from_bytes::<Self>(bytes).ok()?;
+        welcome.table = welcome.table.with_trailer(trailer)?;
         welcome.table.row(welcome.node()).is_some().then_some(welcome)
     }
 }
@@ -163,6 +165,7 @@ mod tests {
     use super::*;
     use crate::membership::table::Amendment;
     use crate::membership::table::tests::table;
+    use crate::membership::zone::tests::zones;
 
     fn welcome(table: Table, incarnation: u128) -> Welcome {
         let addresses =
@@ -185,6 +188,13 @@ mod tests {
         assert_eq!(place(&welcome(table(4, 3), 4), "/ip4/10.0.0.3/tcp/1"), Some(4));
         let leaving = table(4, 3).amended(Amendment::Set { node: 3, state: NodeState::Leaving });
         assert_eq!(place(&welcome(leaving.unwrap().unwrap(), 99), "/ip4/10.0.0.3/tcp/1"), None);
+    }
+
+    #[test]
+    fn a_welcome_carries_zones_in_a_trailer_that_older_releases_ignore() {
+        let new = welcome(table(3, 3).with_zones(Some(zones("abc"))), 99);
+        assert_eq!(postcard::from_bytes(&new.encode()), Ok(welcome(table(3, 3), 99)));
+        assert_eq!(Welcome::decode(&new.encode()), Some(new));
     }
 
     #[test]

@@ -140,7 +140,7 @@ impl Stage {
             Self::HandingOver => ("handing_over", "the node is taking over as leader"),
             Self::Removing => ("removing", "the replica on the node is being removed"),
             Self::Learning => ("learning", "the node has a copy; it votes once another node joins"),
-            Self::Queued => ("waiting", "the node is queued; it copies one bucket at a time"),
+            Self::Queued => ("waiting", "the node is queued; it copies other buckets first"),
             Self::AwaitsNode => ("waiting", "the node is down"),
             Self::AwaitsMajority => ("waiting", "too few voters are up and caught up"),
             Self::AwaitsUpgrade => ("waiting", "the node must be upgraded first"),

@@ -18,7 +18,8 @@ use super::read::{Question, ReadReply};
 use super::report::Report;
 use crate::append::batch::Mark;
 use crate::membership::table::{AmendError, Amendment, Table};
-use crate::membership::trust::Greeting;
+use crate::membership::trust::{Greeting, if_there};
+use crate::membership::zone::Zones;
 
 /// A request, or the answer to one.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -78,7 +79,11 @@ pub(crate) enum Content {
     /// Asks the leader of bucket 0 to change the node table.
     Amend(Amendment),
     /// The reply to `Amend`: the resulting table or an error; `None` if the node is not the leader.
-    Amended(Option<Result<Table, AmendError>>),
+    /// The second field holds the table's zones, which release 0.6.0 neither sends nor reads.
+    Amended(
+        Option<Result<Table, AmendError>>,
+        #[serde(deserialize_with = "if_there")] Option<Zones>,
+    ),
     /// Pauses or resumes new appends on the receiver. There is no reply.
     Hold { is_on: bool },
     /// Asks for a linearizable count of a bucket's events.

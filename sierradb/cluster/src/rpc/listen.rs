@@ -161,7 +161,7 @@ impl Shared {
         if std::mem::replace(&mut *self.addresses(), addresses.clone()) != addresses {
             self.link.set_peers(&addresses);
         }
-        if trust.table().version > self.layout().table.version {
+        if trust.table().follows(&self.layout().table) {
             self.set_table(trust);
             peers.iter().for_each(|peer| self.greet(*peer));
         }
@@ -311,7 +311,7 @@ impl Shared {
             | Content::Coordinated(_)
             | Content::Counted(_)
             | Content::Copied(_)
-            | Content::Amended(_)
+            | Content::Amended(..)
             | Content::Leads { .. }
             | Content::Refilled(_)
             | Content::Found(_)

@@ -84,6 +84,9 @@ impl Attention {
             let subject = html! { a href=(Link::to("cluster")) { "Node " (number(node, "node_id").unwrap_or(0)) } };
             self.add("bad", "nodes", &html! { (subject) " is " (text(field(node, "status"))) ". " (text(field(node, "reason"))) });
         }
+        for warning in super::cluster::warnings(status) {
+            self.add("warn", "placement", &html! { (warning) });
+        }
         if let Some(replicas @ 1..) = number(status, "quarantined") {
             self.add(
                 "bad",

@@ -24,6 +24,7 @@ pub(super) async fn show(visit: &mut Visit) -> Result<Content> {
         // Drop the connection, because its pending reply would delay the next update.
         Err(_) => visit.disconnect(),
     }
+    let has_zones = nodes.iter().any(|node| field(node, "zone").text().is_ok());
     Ok(visit.live(html! {
         div.heading { h1 { "Cluster" } span.muted { "as node " (shown(&status, "node_id")) " sees it" } }
         dl.tiles {
@@ -34,13 +35,14 @@ pub(super) async fn show(visit: &mut Visit) -> Result<Content> {
             (fact("Fewest replicas", shown(&status, "voters")))
             (fact("Moving or waiting", shown(&status, "moving")))
         }
+        @for warning in warnings(&status) { p.notice.warn { (warning) } }
         h2 { "Nodes" }
         (table("Nodes", "", &html! {
-            thead { tr { th { "Node" } th { "Status" } th { "State" } th { "Address" } th.number { "Buckets led" } th.number { "Voting replicas" } th.number { "Startups" } } }
+            thead { tr { th { "Node" } th { "Status" } th { "State" } @if has_zones { th { "Zone" } } th { "Address" } th.number { "Buckets led" } th.number { "Voting replicas" } th.number { "Startups" } } }
             tbody { @for node in nodes { tr id={ "node-" (shown(node, "node_id")) } {
                 th scope="row" { "Node " (shown(node, "node_id")) }
                 td { span.badge.(if is_up(node) { "good" } else { "bad" }) { (shown(node, "status")) } " " (name(&shown(node, "reason"))) }
-                td { (shown(node, "state")) } td { (name(&shown(node, "client_address"))) }
+                td { (shown(node, "state")) } @if has_zones { td { (shown(node, "zone")) } } td { (name(&shown(node, "client_address"))) }
                 @for column in ["leaders", "replicas", "boot"] { td.number { (shown(node, column)) } }
             } } }
         }))
@@ -70,6 +72,15 @@ pub(super) async fn show(visit: &mut Visit) -> Result<Content> {
             }))
         }
     }))
+}
+
+/// Returns the warnings in a reply to `ECLUSTER STATUS` as sentences.
+pub(super) fn warnings(status: &Value) -> impl Iterator<Item = String> {
+    field(status, "warnings").items().unwrap_or_default().iter().map(|warning| {
+        let mut sentence = text(warning) + ".";
+        sentence.get_mut(..1).into_iter().for_each(str::make_ascii_uppercase);
+        sentence
+    })
 }
 
 /// Fetches the follower progress of buckets that other nodes lead. The server reports it only for one bucket at a time.

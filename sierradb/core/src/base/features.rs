@@ -31,6 +31,8 @@ pub enum Feature {
     SingleKey,
     /// Consumer groups can be updated and moved, and can have lanes, a delay or automatic retries.
     GroupSettings,
+    /// The node table of a cluster records zones, which determine the placement of replicas.
+    Zones,
 }
 
 impl Feature {
@@ -45,6 +47,7 @@ impl Feature {
         Self::Trim,
         Self::SingleKey,
         Self::GroupSettings,
+        Self::Zones,
     ];
 
     /// The first seven features of [`Self::KNOWN`]. The array cannot grow, because its length is part of its public type.
@@ -70,6 +73,7 @@ impl Feature {
             Self::Trim => "trim",
             Self::SingleKey => "single-key",
             Self::GroupSettings => "group-settings",
+            Self::Zones => "zones",
         }
     }
 

@@ -118,6 +118,9 @@ pub struct ServeFlags {
     /// Index of this node, starting at 0; required if the node count is above 1
     #[arg(short = 'i', long, value_name = "I")]
     pub node_index: Option<u64>,
+    /// Availability zone or rack of this node; replicas are spread over the zones
+    #[arg(long, value_name = "ZONE")]
+    pub node_zone: Option<String>,
     /// Turn this single-node server into the first node of a cluster, so that other nodes can join it
     #[arg(long)]
     pub allow_join: bool,
@@ -354,6 +357,7 @@ impl ServeFlags {
             ("--key-rule", "partition.key_rule", self.key_rule.clone()),
             ("--node-count", "node.count", number(self.node_count)),
             ("--node-index", "node.index", number(self.node_index)),
+            ("--node-zone", "node.zone", self.node_zone.clone()),
             ("--allow-join", "cluster.allow_join", self.allow_join.then(|| "true".to_owned())),
             ("--join", "cluster.join", self.join.clone()),
             ("--seed", "cluster.seeds", seeds),

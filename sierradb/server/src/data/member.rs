@@ -144,6 +144,7 @@ async fn start_on(
         client_address: config.network.client_address.clone(),
         cluster_name: if is_named { cluster.name.clone() } else { String::new() },
         first_start_wait: port.call_wait(),
+        zone: cluster.zone.clone(),
         replace_after: cluster.replace_after,
         copy_bytes_per_second: cluster.copy_bytes_per_second,
         ..NodeOptions::new(config.dir.clone(), config.database.clone(), beginning)

@@ -1,6 +1,7 @@
 use proptest::prelude::*;
 
 use super::*;
+use crate::membership::zone::tests::zones;
 
 /// A model of a bucket whose learners catch up instantly.
 struct Bucket {
@@ -11,13 +12,21 @@ struct Bucket {
     slow: Vec<u64>,
     /// Nodes that are down.
     down: Vec<u32>,
+    zones: Option<Zones>,
 }
 
 impl Bucket {
     fn of(voters: &[u64], lost: &[u64]) -> Self {
         let members = Membership::first(voters.to_vec());
         let leader = voters.iter().copied().find(|id| !lost.contains(id)).unwrap();
-        Self { members, leader, lost: lost.to_vec(), slow: Vec::new(), down: Vec::new() }
+        Self {
+            members,
+            leader,
+            lost: lost.to_vec(),
+            slow: Vec::new(),
+            down: Vec::new(),
+            zones: None,
+        }
     }
 
     fn verdict(&self, wish: &[u32], voter_count: usize) -> Verdict {
@@ -33,6 +42,7 @@ impl Bucket {
             level: self.members.replicas().filter(is_level).collect(),
             lost: self.lost.clone(),
             reachable: &reachable,
+            zones: self.zones.as_ref(),
             bugs: Bugs::default(),
         };
         situation.verdict()
@@ -118,6 +128,13 @@ fn a_lagging_learner_is_not_promoted() {
     assert_eq!(bucket.settle(&[1, 2, 4], 3), "AddLearner 4");
     assert_eq!(bucket.verdict(&[1, 2, 4], 3), Verdict::Copying(learner));
     assert_eq!(bucket.settle(&[1, 2, 3], 3), "Remove 4", "the wish is another one now");
+}
+
+#[test]
+fn a_promoted_learner_replaces_the_voter_in_its_own_zone() {
+    let mut bucket = Bucket { zones: Some(zones("abcab")), ..Bucket::of(&[1, 2, 3], &[]) };
+    let steps = "AddLearner 4, Promote 4, HandOver 3, Remove 1, AddLearner 5, Promote 5, Remove 2, Confirm 2";
+    assert_eq!(bucket.settle(&[3, 4, 5], 3), steps);
 }
 
 proptest! {

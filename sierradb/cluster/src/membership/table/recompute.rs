@@ -42,7 +42,8 @@ impl Table {
         rule(next.stored() == if is_placed { kept.wish() } else { self.stored() }, "placement");
     }
 
-    /// Checks that the target placement is complete, and that active nodes give up replicas only to empty nodes.
+    /// Checks that the target placement is complete. With zones, replicas must be spread evenly over the zones and within
+    /// each zone. Without zones, active nodes may give up replicas only to empty nodes.
     pub(in crate::membership) fn check_wish(&self) {
         let (wish, active, first) = (self.wish(), self.active(), self.charter.first_holders());
         let rule = |holds: bool, name: &str| assert!(holds, "placed {name}: {wish:?} for {self:?}");
@@ -57,11 +58,22 @@ impl Table {
                 is.len() == copies && active.iter().filter(|it| is.contains(it)).eq(is),
                 "replicas",
             );
+            if let Some(zones) = &self.zones {
+                let count = |node: &NodeId| zones.count_with(*node, is);
+                let most = is.iter().map(count).max().unwrap_or(0);
+                rule(active.iter().all(|it| is.contains(it) || count(it) + 1 >= most), "zones");
+                continue;
+            }
             let given = was.iter().filter(|it| active.contains(it) && !is.contains(it)).count();
             rule(given <= is.iter().filter(|it| load(&before, **it) == 0).count(), "needless move");
         }
         for node in &active {
             let (was, is) = (load(&before, *node), load(&wish, *node));
+            if let Some(zones) = &self.zones {
+                let mut others = active.iter().filter(|it| zones.of(**it) == zones.of(*node));
+                rule(others.all(|it| load(&wish, *it) <= is + 1), "uneven zone");
+                continue;
+            }
             rule(
                 (1..=is).contains(&was) || is >= wish.concat().len() / active.len(),
                 "below share",

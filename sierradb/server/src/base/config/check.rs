@@ -13,6 +13,7 @@ use crate::base::config::{below_home, memory};
 use crate::base::limits::OP_LOG_MIN_BYTES;
 use crate::base::log_filter;
 use crate::base::logging::LogControl;
+use sierradb_cluster::Zone;
 use sierradb_net::limits::MAX_LINK_FRAME_BYTES;
 use sierradb_net::{TlsFiles, host_and_port, socket_addr};
 use sierradb_protocol::KeyRule;
@@ -118,6 +119,8 @@ pub struct ClusterConfig {
     pub is_name_chosen: bool,
     /// This node's index, from 0; `None` if it comes from the data directory or is assigned by the cluster.
     pub index: Option<u16>,
+    /// The zone that this node runs in.
+    pub zone: Option<Zone>,
     /// The number of nodes that the cluster is created with (`node.count`).
     pub count: u16,
     /// Whether the settings ask for cluster mode. If false, the server runs in cluster mode only if its data directory
@@ -437,6 +440,8 @@ fn check_nodes(
             "node index {index} is out of bounds for count {count} (the first node has index 0)"
         ));
     }
+    let zone = settings.text("node.zone").map(Zone::try_from).transpose();
+    let zone = zone.map_err(|error| ConfigError(format!("node.zone: {error}")))?;
     let seeds = settings.list("cluster.seeds");
     settings
         .default("network.mdns", Value::Switch(count > 1 && seeds.is_empty() && join.is_none()));
@@ -491,6 +496,7 @@ fn check_nodes(
         name,
         is_name_chosen: settings.is_chosen("cluster.name"),
         index: has_index.then(|| small(index)),
+        zone,
         count: small(count),
         is_wanted: count > 1 || is_first || join.is_some(),
         join,

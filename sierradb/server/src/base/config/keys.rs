@@ -210,6 +210,10 @@ pub const KEYS: &[Key] = &[
         "Index of this node, counted from 0. Required if `node.count` is above 1. With \
          `cluster.join`, it names the node to replace",
     ),
+    key("node.zone", Kind::Text, None).help(
+        "Availability zone or rack of this node, such as `eu-west-1a`. Once all nodes have one, the \
+         replicas of each bucket are spread over the zones",
+    ),
     key("partition.count", number(1, 65_535), Some("32")).help(
         "Number of partitions, a multiple of `bucket.count`. Fixed when the data directory is \
          created",

@@ -1,10 +1,12 @@
 //! ECLUSTER: the cluster as this node sees it. A single-node server appears as a cluster of one.
 
+mod warnings;
+
 use std::collections::BTreeMap;
 
 use sierradb::{DamagedPlace, Database};
 use sierradb_cluster::{
-    Access, AmendError, Anonymous, BucketView, Movement, Node, NodeState, NodeView,
+    Access, AmendError, Anonymous, BucketView, Movement, Node, NodeState, NodeView, Zone,
 };
 use sierradb_io::NodeId;
 use sierradb_net::multiaddr;
@@ -239,6 +241,8 @@ impl<'a> Cluster<'a> {
         let name = self.shared.config.cluster.as_ref().map_or("sierradb", |it| it.name.as_str());
         let copies = self.buckets.iter().map(|bucket| bucket.replicas.len()).min().unwrap_or(1);
         let moves = member.map(Node::moves).unwrap_or_default();
+        let warnings =
+            member.map(|it| warnings::of(it, &self.nodes, &self.buckets)).unwrap_or_default();
         map([
             ("cluster_id", key(&format!("{:016x}", member.map_or(0, Node::cluster_id)))),
             ("name", key(name)),
@@ -253,6 +257,7 @@ impl<'a> Cluster<'a> {
             ("voters", number(copies)),
             ("moving", number(moves.len())),
             ("paused", Value::Boolean(member.is_some_and(Node::is_paused))),
+            ("warnings", Value::Array(warnings.into_iter().map(Value::Simple).collect())),
         ])
     }
 
@@ -266,6 +271,7 @@ impl<'a> Cluster<'a> {
             self.buckets.iter().filter(is_held).count()
         };
         let member = self.shared.database.node();
+        let zone = |zone: Option<Zone>| zone.map_or(Value::Null, |it| key(it.as_str()));
         let one = |node: &NodeView| {
             let access = member.and_then(|member| member.access_of(node.node));
             let anonymous = |access: Access| match access.anonymous {
@@ -292,6 +298,8 @@ impl<'a> Cluster<'a> {
                 ("anonymous", access.map_or(Value::Null, anonymous)),
                 ("users_digest", access.map_or(Value::Null, |it| number(it.users_digest))),
                 ("stuck", Value::Array(stuck.into_iter().map(number).collect())),
+                ("zone", zone(member.and_then(|it| it.zone_of(node.node)))),
+                ("configured_zone", zone(member.and_then(|it| it.configured_zone_of(node.node)))),
             ])
         };
         Value::Array(self.nodes.iter().map(one).collect())

@@ -19,7 +19,7 @@ pub enum ClusterAction {
     Status(ServerArgs),
     /// Wait until all nodes are up and caught up, and all replica moves have finished
     Wait(WaitArgs),
-    /// Check that a node can be stopped safely: every bucket must keep a caught-up majority without it
+    /// Check that a node or a zone can be stopped safely: every bucket must keep a caught-up majority without it
     CanStop(CanStopArgs),
     /// Move all replicas off a node, but keep it in the cluster
     Drain(NodeArgs),
@@ -50,8 +50,11 @@ pub struct WaitArgs {
 #[derive(Debug, Clone, Args)]
 pub struct CanStopArgs {
     /// Node number, as listed by `sierradb cluster status`
-    #[arg(value_name = "NODE")]
-    pub node: u16,
+    #[arg(value_name = "NODE", required_unless_present = "zone")]
+    pub node: Option<u16>,
+    /// Check all nodes of this zone together, instead of one node
+    #[arg(long, value_name = "ZONE", conflicts_with = "node")]
+    pub zone: Option<String>,
     /// The server to connect to
     #[command(flatten)]
     pub server: ServerArgs,

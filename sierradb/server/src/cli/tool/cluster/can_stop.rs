@@ -1,18 +1,37 @@
-//! `sierradb cluster can-stop`: checks that every bucket still accepts appends without a given node.
+//! `sierradb cluster can-stop`: checks that every bucket still accepts appends without a given node or zone.
 
 use super::error::Failure;
 use super::view::{Bucket, View, Voter};
 use crate::base::prose;
 
-/// Checks that `node` can be stopped safely. Call `View::check_voters` first.
+/// Checks that `node` can be stopped safely, and returns its name for messages. Call `View::check_voters` first.
 ///
 /// # Errors
 /// Fails if stopping the node could leave a bucket without a caught-up majority, or if that cannot be determined.
-pub(super) fn judge(view: &View, node: u64) -> Result<(), Failure> {
-    let needed = |reason| Err(Failure::Needed { node, reason });
+pub(super) fn judge(view: &View, node: u64) -> Result<String, Failure> {
     if view.node(node).is_none() {
         return Err(Failure::NoSuchNode { node, flags: view.flags.clone() });
     }
+    judge_nodes(view, &[node], format!("node {node}"))
+}
+
+/// Like [`judge`], but for all nodes of `zone` together.
+pub(super) fn judge_zone(view: &View, zone: &str) -> Result<String, Failure> {
+    let nodes_in = |zone| view.nodes.iter().filter(move |it| it.location() == zone).map(|it| it.id);
+    let (nodes, subject) = (Vec::from_iter(nodes_in(Some(zone))), format!("zone {zone}"));
+    if nodes.is_empty() {
+        return Err(Failure::NoSuchZone { zone: zone.to_owned(), flags: view.flags.clone() });
+    }
+    if let Some(node) = nodes_in(None).find(|it| view.is_up(*it) && view.has_replica(*it)) {
+        let reason =
+            format!("node {node} has no zone, so it may stop too. Start it with node.zone");
+        return Err(Failure::Needed { subject, reason });
+    }
+    judge_nodes(view, &nodes, subject)
+}
+
+fn judge_nodes(view: &View, nodes: &[u64], subject: String) -> Result<String, Failure> {
+    let needed = |reason| Err(Failure::Needed { subject: subject.clone(), reason });
     if view.is_single {
         return needed(
             "it is a single-node server, so no other node can serve its clients".to_owned(),
@@ -31,35 +50,40 @@ pub(super) fn judge(view: &View, node: u64) -> Result<(), Failure> {
     }
     let is_missing = |it: &Voter| !view.is_up(it.node) || it.is_caught_up == Some(false);
     let mut unknown = None;
-    for bucket in view.buckets.iter().filter(|bucket| bucket.has_voter(node)) {
+    for bucket in view.buckets.iter().filter(|bucket| nodes.iter().any(|it| bucket.has_voter(*it)))
+    {
         let others = |is_it: &dyn Fn(&Voter) -> bool| -> Vec<u64> {
             bucket
                 .voters
                 .iter()
-                .filter(|it| it.node != node && is_it(it))
+                .filter(|it| !nodes.contains(&it.node) && is_it(it))
                 .map(|it| it.node)
                 .collect()
         };
         let (missing, unchecked) =
             (others(&is_missing), others(&|it| !is_missing(it) && it.is_caught_up.is_none()));
-        let (voters, left) = (bucket.voters.len(), bucket.voters.len() - 1 - missing.len());
+        let (voters, left) = (bucket.voters.len(), others(&|it| !is_missing(it)).len());
         if 2 * left <= voters {
             return needed(shortage(view, bucket, &missing));
         }
         if 2 * (left - unchecked.len()) <= voters {
-            unknown = Some(Failure::CannotTell { node, voters: prose::nodes_are(&unchecked) });
+            unknown = Some(Failure::CannotTell {
+                subject: subject.clone(),
+                voters: prose::nodes_are(&unchecked),
+            });
         }
     }
-    unknown.map_or(Ok(()), Err)
+    unknown.map_or(Ok(subject), Err)
 }
 
-/// Returns a message that explains why `bucket` would lose its majority if the node stopped. `missing` lists the
+/// Returns a message that explains why `bucket` would lose its majority if the nodes stopped. `missing` lists the
 /// bucket's other voters that are down or lagging.
 fn shortage(view: &View, bucket: &Bucket, missing: &[u64]) -> String {
     let (behind, down): (Vec<u64>, Vec<u64>) = missing.iter().partition(|node| view.is_up(**node));
     let cause = match bucket.voters.len() {
         1 => "the node is its only voter".to_owned(),
         2 => "it has only two voters".to_owned(),
+        _ if missing.is_empty() => "at least half of its voters are in that zone".to_owned(),
         _ if down.is_empty() => format!("{} not caught up", prose::nodes_are(&behind)),
         _ => format!("{} down", prose::nodes_are(&down)),
     };

@@ -15,6 +15,8 @@ pub(super) enum Failure {
     RemovesItself(u16),
     #[error("node {node} does not exist: `sierradb cluster status{flags}` lists the nodes")]
     NoSuchNode { node: u64, flags: String },
+    #[error("no node is in zone {zone:?}: `sierradb cluster status{flags}` lists the zones")]
+    NoSuchZone { zone: String, flags: String },
     #[error(
         "node {node} is now {state}: another command changed its state while this one was waiting"
     )]
@@ -35,10 +37,10 @@ pub(super) enum Failure {
     NoProgress { seconds: u64, obstacles: Vec<String> },
     #[error("{}", .0.join("; "))]
     Unavailable(Vec<String>),
-    #[error("node {node} cannot be stopped safely: {reason}")]
-    Needed { node: u64, reason: String },
+    #[error("{subject} cannot be stopped safely: {reason}")]
+    Needed { subject: String, reason: String },
     #[error(
-        "cannot tell whether node {node} can be stopped safely: an earlier version does not report whether {voters} caught up. Connect to an upgraded node with --server, or compare `commit` in ECLUSTER PARTITIONS on each node"
+        "cannot tell whether {subject} can be stopped safely: an earlier version does not report whether {voters} caught up. Connect to an upgraded node with --server, or compare `commit` in ECLUSTER PARTITIONS on each node"
     )]
-    CannotTell { node: u64, voters: String },
+    CannotTell { subject: String, voters: String },
 }

@@ -167,6 +167,12 @@ impl Goal {
             "draining" | "leaving" if has_replica => Some(format!("node {id} still has replicas")),
             "leaving" => Some(format!("node {id} is not removed yet")),
             _ if !node.is_up() => node.absence(&view.flags).filter(|_| is_needed),
+            "joining" if node.location().is_none() && view.uses_zones() => Some(format!(
+                "node {id} gets no replicas without a zone: restart it with node.zone"
+            )),
+            _ if node.location() != node.zone.as_deref() && view.uses_zones() => {
+                Some(format!("the zone of node {id} is not recorded yet"))
+            }
             "joining" | "gone" => Some(format!("node {id} has not been assigned its replicas yet")),
             _ if behind.is_empty() => None,
             _ => Some(format!(

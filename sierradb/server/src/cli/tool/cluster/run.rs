@@ -53,8 +53,11 @@ async fn act(io: &Io, mut action: ClusterAction, console: &dyn Console) -> Resul
         ClusterAction::CanStop(args) => {
             let mut view = View::read(peer, &flags).await?;
             view.check_voters(peer).await?;
-            can_stop::judge(&view, args.node.into())?;
-            return say(console, &format!("node {} can be stopped safely", args.node));
+            let subject = match args.node {
+                Some(node) => can_stop::judge(&view, node.into())?,
+                None => can_stop::judge_zone(&view, &args.zone.unwrap_or_default())?,
+            };
+            return say(console, &format!("{subject} can be stopped safely"));
         }
         ClusterAction::Wait(args) => return wait(io, peer, Goal::Settled, &args, console).await,
         ClusterAction::Pause(_) => {

@@ -7,10 +7,16 @@ use super::view::{Member, View};
 
 /// Prints the node table, followed by warnings and replica moves.
 pub(super) fn print(view: &View, out: &mut impl Write) -> std::io::Result<()> {
-    writeln!(out, "node  status   state     holds  leads  clients")?;
-    for Member { id, status, state, holds, leads, address, reason, .. } in &view.nodes {
+    // The column of zones appears only if a node has one.
+    let width =
+        view.nodes.iter().filter_map(Member::location).map(|it| it.len().max("zone".len())).max();
+    let cell = |text: &str| width.map(|width| format!("{text:<width$}  ")).unwrap_or_default();
+    writeln!(out, "node  status   state     holds  leads  {}clients", cell("zone"))?;
+    for node in &view.nodes {
+        let Member { id, status, state, holds, leads, address, reason, .. } = node;
+        let zone = cell(node.location().unwrap_or("-"));
         let line = format!(
-            "{id:>4}  {status:<7}  {state:<8}  {holds:>5}  {leads:>5}  {address}  {reason}"
+            "{id:>4}  {status:<7}  {state:<8}  {holds:>5}  {leads:>5}  {zone}{address}  {reason}"
         );
         writeln!(out, "{}", line.trim_end())?;
     }
@@ -20,6 +26,7 @@ pub(super) fn print(view: &View, out: &mut impl Write) -> std::io::Result<()> {
     {
         writeln!(out, "{note}")?;
     }
+    view.warnings.iter().try_for_each(|it| writeln!(out, "warning: {it}"))?;
     // Skip the moves of unavailable buckets: the outage printed above explains why they are stalled.
     let is_available = |id| view.buckets.iter().any(|it| it.id == id && view.is_available(it));
     let moves: Vec<_> = view.moves.iter().filter(|it| is_available(it.bucket)).collect();

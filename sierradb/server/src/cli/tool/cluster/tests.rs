@@ -114,3 +114,39 @@ fn replica_move_is_displayed_with_bytes_percent_and_time_left() {
     let line = Move { copy, ..moving("copying", 5) }.to_string();
     assert!(line.ends_with("(1.00 GiB of 4.00 GiB, 25%, 8.00 MiB/s, 6 min left)"), "{line}");
 }
+
+/// Starts the first nodes of `view` in the zones that the letters name.
+fn configure_zones(view: &mut View, letters: &str) {
+    for (node, zone) in view.nodes.iter_mut().zip(letters.chars()) {
+        node.configured_zone = Some(zone.into());
+    }
+}
+
+#[test]
+fn a_zone_can_stop_only_if_every_bucket_keeps_a_caught_up_majority_in_other_zones() {
+    let refusal = |view: &View, zone| can_stop::judge_zone(view, zone).unwrap_err().to_string();
+    let mut view = healthy(&[&[0, 1, 2], &[0, 3, 4]]);
+    configure_zones(&mut view, "abca");
+    assert!(refusal(&view, "b").contains("node 4 has no zone"));
+    configure_zones(&mut view, "abcab");
+    assert_eq!(can_stop::judge_zone(&view, "b").unwrap(), "zone b");
+    assert!(refusal(&view, "a").contains("bucket 1 would have no majority, because at least half"));
+    assert!(refusal(&view, "d").starts_with("no node is in zone"));
+    view.nodes[2].status = "down".to_owned();
+    assert!(refusal(&view, "b").ends_with("node 2 is down"));
+    assert!(can_stop::judge_zone(&view, "c").is_ok());
+}
+
+#[test]
+fn wait_covers_the_recording_of_zones_once_all_nodes_have_one() {
+    let lines = |view: &View| Goal::Settled.obstacles(view).unwrap().lines();
+    let mut view = healthy(&[&[0, 1, 2]]);
+    configure_zones(&mut view, "abca");
+    assert!(lines(&view).is_empty());
+    configure_zones(&mut view, "abcab");
+    assert_eq!(lines(&view)[0], "the zone of node 0 is not recorded yet");
+    view.nodes.iter_mut().for_each(|it| it.zone = it.configured_zone.take());
+    assert!(lines(&view).is_empty());
+    (view.nodes[4].zone, view.nodes[4].state) = (None, "joining".to_owned());
+    assert!(lines(&view)[0].starts_with("node 4 gets no replicas without a zone"));
+}

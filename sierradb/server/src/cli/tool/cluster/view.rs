@@ -25,6 +25,8 @@ pub(super) struct View {
     pub(super) nodes: Vec<Member>,
     pub(super) buckets: Vec<Bucket>,
     pub(super) moves: Vec<Move>,
+    /// The server's warnings about the placement of replicas.
+    pub(super) warnings: Vec<String>,
 }
 
 /// A node, with the fields of `ECLUSTER NODES`.
@@ -45,6 +47,10 @@ pub(super) struct Member {
     pub(super) users_digest: Option<u64>,
     /// The buckets in which this node's replica has stopped storing entries.
     pub(super) stuck: Vec<u64>,
+    /// The zone that placement uses for this node.
+    pub(super) zone: Option<String>,
+    /// The zone that this node was started with, if it is up.
+    pub(super) configured_zone: Option<String>,
 }
 
 /// A bucket, with the fields of `ECLUSTER PARTITIONS`.
@@ -77,6 +83,7 @@ impl View {
         let (status, nodes) = (ask(ECluster::Status).await?, ask(ECluster::Nodes).await?);
         let (buckets, moves) =
             (ask(ECluster::Partitions(None)).await?, ask(ECluster::Moves).await?);
+        let warnings = field(&status, "warnings").map(items).unwrap_or_default();
         Ok(Self {
             flags: flags.to_owned(),
             own: number(&status, "node_id").unwrap_or(0),
@@ -86,6 +93,7 @@ impl View {
             nodes: items(&nodes).iter().map(Member::read).collect(),
             buckets: items(&buckets).iter().map(Bucket::read).collect(),
             moves: items(&moves).iter().map(Move::read).collect(),
+            warnings: warnings.iter().filter_map(|it| it.text().ok()).map(str::to_owned).collect(),
         })
     }
 
@@ -122,6 +130,12 @@ impl View {
     /// Whether a node has a replica, voting or not.
     pub(super) fn has_replica(&self, id: u64) -> bool {
         self.buckets.iter().any(|it| it.has_voter(id) || it.learners.contains(&id))
+    }
+
+    /// Returns whether placement uses zones, or is about to because all nodes have one.
+    pub(super) fn uses_zones(&self) -> bool {
+        self.nodes.iter().any(|it| it.zone.is_some())
+            || (self.nodes.len() > 1 && self.nodes.iter().all(|it| it.configured_zone.is_some()))
     }
 
     fn down_voters(&self, bucket: &Bucket) -> Vec<u64> {
@@ -213,7 +227,14 @@ impl Member {
             anonymous: text(node, "anonymous"),
             users_digest: number(node, "users_digest"),
             stuck: numbers(node, "stuck"),
+            zone: Some(text(node, "zone")).filter(|it| !it.is_empty()),
+            configured_zone: Some(text(node, "configured_zone")).filter(|it| !it.is_empty()),
         }
+    }
+
+    /// Returns the zone that the node runs in, even if placement does not use it yet.
+    pub(super) fn location(&self) -> Option<&str> {
+        self.configured_zone.as_deref().or(self.zone.as_deref())
     }
 
     pub(super) fn is_up(&self) -> bool {

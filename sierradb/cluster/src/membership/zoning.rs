@@ -1,0 +1,77 @@
+//! Records the zones that nodes announce in the node table.
+//!
+//! Each node announces its configured zone in its greeting. Once all nodes have one, the leader of bucket 0 enables the
+//! feature `zones`, and then records all zones in one change, so that replicas move only once. After that, it records
+//! every new or changed zone. A node that announces no zone keeps its recorded one.
+//!
+//! # Invariant
+//!
+//! A table has zones only after all nodes have enabled the feature, because an older release would compute a different
+//! placement from it.
+
+use sierradb::Feature;
+use sierradb_io::{NodeId, mutant};
+
+use super::features::EnableError;
+use super::table::{AmendError, Row, Table};
+use super::zone::{Zone, Zones};
+use crate::limits::{AMEND_TIMEOUT, CALL_TIMEOUT};
+use crate::node::Node;
+
+/// Why the zones could not be recorded.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum ZoningError {
+    #[error(transparent)]
+    Enable(#[from] EnableError),
+    #[error(transparent)]
+    Amend(#[from] AmendError),
+}
+
+impl Node {
+    /// Returns the zone that the node table records for `node`, which is the one that placement uses.
+    pub fn zone_of(&self, node: NodeId) -> Option<Zone> {
+        self.shared.layout().table.zone_of(node).cloned()
+    }
+
+    /// Returns the zone that `node` was started with, or `None` if it has none or is down.
+    pub fn configured_zone_of(&self, node: NodeId) -> Option<Zone> {
+        match node == self.id() {
+            true => self.shared.greeting().zone().cloned(),
+            false => self.shared.greetings().get(&node)?.zone().cloned(),
+        }
+    }
+
+    /// Records the announced zones if they differ from the table. Only the leader of bucket 0 calls this.
+    pub(super) async fn record_zones(&self) -> Result<(), ZoningError> {
+        let (io, layout) = (&self.shared.io, self.shared.layout());
+        if self.due_zones(&layout.table).is_none() {
+            return Ok(());
+        }
+        if layout.table.zones.is_none() && !mutant!(io, zones_without_flag) {
+            let enabled = io.timeout(AMEND_TIMEOUT, Box::pin(self.enable(Feature::Zones))).await;
+            enabled.ok_or(EnableError::Unavailable)??;
+        }
+        let change = |table: &Table| self.due_zones(table).map_or(Ok(None), |it| table.rezoned(it));
+        // After a timeout or a lost leadership, the leader's next pass tries again.
+        io.timeout(CALL_TIMEOUT, self.shared.change_table(change)).await.flatten().transpose()?;
+        Ok(())
+    }
+
+    /// Returns the zones that should replace those of `table`, if any.
+    fn due_zones(&self, table: &Table) -> Option<Zones> {
+        let zone = |node| {
+            let zone = match table.zone_of(node).cloned() {
+                Some(recorded) if mutant!(self.shared.io, zone_change_ignored) => recorded,
+                recorded => self.configured_zone_of(node).or(recorded)?,
+            };
+            Some((node, zone))
+        };
+        let zones = Zones(table.rows.iter().map(Row::node).filter_map(zone).collect());
+        let is_due = match &table.zones {
+            Some(recorded) => *recorded != zones,
+            // A first node stays unchanged until another one joins, so that it can become a single server again.
+            None => table.rows.len() > 1 && zones.0.len() == table.rows.len(),
+        };
+        is_due.then_some(zones)
+    }
+}

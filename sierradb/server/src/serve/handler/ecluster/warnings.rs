@@ -1,0 +1,85 @@
+//! The warnings about placement in `ECLUSTER STATUS`, which `sierradb cluster status` and the console show.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use sierradb_cluster::{BucketView, Charter, Node, NodeState, NodeView, Zone};
+use sierradb_io::NodeId;
+
+use crate::base::prose::numbered;
+
+/// Returns the warnings for the cluster as `member` sees it.
+pub(super) fn of(member: &Node, nodes: &[NodeView], buckets: &[BucketView]) -> Vec<String> {
+    let (charter, zone) =
+        (member.charter(), |it: &NodeView| Some((it.node, member.zone_of(it.node)?)));
+    let zones: BTreeMap<NodeId, Zone> = nodes.iter().filter_map(zone).collect();
+    let active = nodes.iter().filter(|it| it.state == NodeState::Active);
+    let active_zones: BTreeSet<_> = active.clone().filter_map(|it| zones.get(&it.node)).collect();
+    let remedy = match (charter.factor, active_zones.len()) {
+        (0..=2, _) | (4, 0..=3) => "use a replication factor of 3 or 5",
+        (_, 0..=2) => "run active nodes in at least three zones",
+        _ => "let the moves finish, or add nodes to the other zones",
+    };
+    let exposed = exposed_buckets(&zones, buckets).into_iter().map(|(zone, buckets)| {
+        format!(
+            "the loss of zone {} would stop {}: {remedy}",
+            zone.as_str(),
+            numbered("bucket", &buckets)
+        )
+    });
+    exposed
+        .chain(missing_zones(member, nodes, &zones))
+        .chain(few_buckets(&charter, active.count()))
+        .collect()
+}
+
+/// Returns, for each zone, the buckets that have no majority without it.
+fn exposed_buckets<'a>(
+    zones: &'a BTreeMap<NodeId, Zone>,
+    buckets: &[BucketView],
+) -> BTreeMap<&'a Zone, Vec<u64>> {
+    let mut exposed = BTreeMap::<_, Vec<u64>>::new();
+    for bucket in buckets {
+        let used = || bucket.replicas.iter().filter_map(|(node, _)| zones.get(node));
+        for zone in used().collect::<BTreeSet<_>>() {
+            if 2 * used().filter(|it| *it == zone).count() >= bucket.replicas.len() {
+                exposed.entry(zone).or_default().push(bucket.bucket.into());
+            }
+        }
+    }
+    exposed
+}
+
+/// Returns a warning if only some nodes have a zone.
+fn missing_zones(
+    member: &Node,
+    nodes: &[NodeView],
+    zones: &BTreeMap<NodeId, Zone>,
+) -> Option<String> {
+    let lacks = |it: &&NodeView| {
+        !zones.contains_key(&it.node) && member.configured_zone_of(it.node).is_none()
+    };
+    let missing: Vec<u64> =
+        nodes.iter().filter(lacks).map(|it| it.node.0.saturating_sub(1).into()).collect();
+    let effect = match zones.is_empty() {
+        true => "so placement ignores all zones",
+        false => "and a new node needs one to get replicas",
+    };
+    (1..nodes.len()).contains(&missing.len()).then(|| {
+        format!(
+            "no zone is known for {}, {effect}: start each node with node.zone",
+            numbered("node", &missing)
+        )
+    })
+}
+
+/// Returns a warning if there are more active nodes than buckets, unless the replicas need that many nodes.
+fn few_buckets(charter: &Charter, active: usize) -> Option<String> {
+    let buckets = charter.bucket_count;
+    let remedy = match charter.partition_count > buckets {
+        true => "restore a backup with `sierradb restore --buckets N`",
+        false => "import the events into a database with more partitions and buckets",
+    };
+    (active > buckets.max(charter.factor).into()).then(|| {
+        format!("there are more nodes ({active}) than buckets ({buckets}), so some nodes lead none: to use them all, {remedy}")
+    })
+}
