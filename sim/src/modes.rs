@@ -26,6 +26,7 @@ impl Modes {
             if settings.factor < settings.nodes { "remote buckets" } else { "local buckets" },
             if settings.is_new_database { "a new database" } else { "an upgraded database" },
             if settings.login.is_some() { "logins" } else { "no logins" },
+            if spec.has_zones() { "zones" } else { "no zones" },
             if spec.has_single_key() {
                 "a single key"
             } else if spec.has_brace_keys() {

@@ -37,7 +37,7 @@ const fn promise(
 }
 
 /// All promises, ordered by id.
-pub const PROMISES: [Promise; 42] = [
+pub const PROMISES: [Promise; 43] = [
     promise(
         "P1",
         "An acknowledged append is never lost, moved or changed, unless a request erases or trims it",
@@ -314,4 +314,5 @@ pub const PROMISES: [Promise; 42] = [
     promise("P40", "A change to a file or directory is synced before anything depends on it", &["syncs"], "all", &[Everything, Disk, Replica, Members]),
     promise("P41", "Indexes and checkpoints are written, and are rebuilt only after a fault", &["fallbacks"], "all", &[Everything, Disk, Replica]),
     promise("P42", "On an idle system, one append promptly wakes the readers that wait for it on any node", &["wake"], "all", &[Everything]),
+    promise("P43", "Replicas end up spread over the zones, and every bucket then accepts appends while one zone of three is cut off", &["zones"], "all", &[Everything]).counted_by("zones: settled"),
 ];

@@ -20,6 +20,9 @@ pub const KEY_RULE: &str = "partition.key_rule";
 /// The setting that decides how long a trim can be undone.
 pub const GRACE: &str = "trim.grace_ms";
 
+/// The number of nodes in the runs that lose a whole zone, which is the most that a run starts with.
+pub const LARGE_NODES: u8 = 9;
+
 /// The complete specification of a run.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -83,6 +86,9 @@ pub struct Settings {
     /// Number of spare machines. They run no server until a role starts one.
     #[serde(default)]
     pub spares: u8,
+    /// Number of zones, to which the machines belong in turn. Zero means none. See [`RunSpec::has_zones`].
+    #[serde(default)]
+    pub zones: u8,
     /// Whether a node, at its very first start, waits to see if members of an existing cluster contact it. A node that
     /// restarts on an empty disk always waits.
     #[serde(default)]
@@ -252,7 +258,7 @@ impl RunSpec {
             ("settings.keys", settings.keys.into(), 10_000),
             ("settings.streams", settings.streams.into(), 10_000),
             ("settings.buckets", settings.buckets.into(), 64),
-            ("settings.nodes", settings.nodes.into(), 5),
+            ("settings.nodes", settings.nodes.into(), LARGE_NODES.into()),
             ("settings.factor", settings.factor.into(), 5),
             ("settings.spares", settings.spares.into(), 4),
             ("the number of roles", self.roles.len() as u64, 100),
@@ -316,6 +322,11 @@ impl RunSpec {
     /// logs without internal records are tested too.
     pub fn has_groups(&self) -> bool {
         self.roles.iter().any(|role| matches!(role, Role::Groups(_)))
+    }
+
+    /// Returns whether the servers have zones. They need the role `members`, which tracks the moves that zones cause.
+    pub fn has_zones(&self) -> bool {
+        self.settings.zones > 0 && self.roles.iter().any(|role| matches!(role, Role::Members(_)))
     }
 
     /// Returns whether the run has the role `users`.

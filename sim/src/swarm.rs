@@ -8,7 +8,7 @@ use crate::config::{Limits, Trouble};
 use crate::nemesis::act::{Act, Scheduled};
 use crate::nemesis::recipe::{self, Scene};
 use crate::roles::{self, RoleKind};
-use crate::spec::{Machine, RESERVE_BYTES, RunSpec, Settings};
+use crate::spec::{LARGE_NODES, Machine, RESERVE_BYTES, RunSpec, Settings};
 use crate::workload::draw;
 
 /// The time during which the recipes inject faults. A role may extend the fault phase for its own faults.
@@ -35,6 +35,14 @@ impl Choices {
     pub fn single_server() -> Self {
         Self { nodes: Some(1), roles: Some(Vec::new()) }
     }
+
+    /// Returns the choices for a large cluster that loses a zone, if nothing is fixed and `seed` is one of the few that
+    /// get one. Such runs are costly.
+    fn large_cluster(&self, seed: u64) -> Option<Self> {
+        let is_free = self.nodes.is_none() && self.roles.is_none() && !draw::is_crowded(seed);
+        (is_free && Prng::new(seed ^ 0x6e69_6e65_0200).chance(1, 50))
+            .then(|| Self { nodes: Some(LARGE_NODES), roles: Some(vec![RoleKind::Members]) })
+    }
 }
 
 impl RunSpec {
@@ -45,6 +53,7 @@ impl RunSpec {
 
     /// Generates the run for `seed` with fixed `choices`. In a cluster, only one server has persistent faults.
     pub fn draw_with(seed: u64, choices: &Choices) -> Self {
+        let choices = choices.large_cluster(seed).unwrap_or_else(|| choices.clone());
         let nodes = pick(&mut Prng::new(seed ^ 0x006e_6f64_6573), &NODES);
         // Use a single server for most seeds that have transactions of thousands of events, because replicating such
         // transactions is slow.
@@ -63,6 +72,7 @@ impl RunSpec {
         // because replication assumes that synced data is durable. Bit rot is not used with two nodes, because one
         // corrupt voter would prevent the election of a leader that could repair it.
         let is_bearable = match trouble {
+            _ if nodes == LARGE_NODES => false, // the loss of a zone leaves no spare replica
             Trouble::Lying => nodes == 1,
             Trouble::Rot => nodes != 2,
             _ => true,
@@ -73,6 +83,9 @@ impl RunSpec {
         if is_crowded {
             settings.segment_size_bytes = if seed.is_multiple_of(2) { 1 << 20 } else { 4 << 20 };
             settings.latency_max_ms = settings.latency_min_ms.max(5);
+        }
+        if nodes == LARGE_NODES {
+            (settings.factor, settings.buckets, settings.partitions) = (3, 6, 6);
         }
         shrink_budgets(seed, &mut settings);
         let clients = pick(&mut draw, &[1, 2, 3, 3, 3, 5]);
@@ -168,6 +181,7 @@ fn settings(draw: &mut Prng, trouble: Trouble) -> Settings {
         nodes: 1,
         factor: 1,
         spares: 0,
+        zones: 0,
         listens_at_first: false,
         is_new_database: true,
         extra: BTreeMap::new(),

@@ -297,6 +297,7 @@ fn settings(
         nodes: 1,
         factor: 1,
         spares: 0,
+        zones: 0,
         listens_at_first: false,
         is_new_database: false,
         extra: BTreeMap::new(),

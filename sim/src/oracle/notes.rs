@@ -48,10 +48,11 @@ impl Notes {
                 | b"enabled-single-key"
                 | b"enabled-groups"
                 | b"enabled-group-settings"
+                | b"enabled-zones"
                 | b"enabled-users"
                 | b"enabled-redaction"
                 | b"enabled-trim",
-            ) => bucket == 0 && note.version < 7,
+            ) => bucket == 0 && note.version < 8,
             (b"users", b"part" | b"replaced" | b"changed") => bucket == 0,
             (b"groups", b"created" | b"updated" | b"deleted") => bucket == 0,
             (b"progress", b"progress") | (b"removals", _) => true,
@@ -149,10 +150,12 @@ pub fn check_manifests(stage: &Stage, is_settled: bool) -> Checked {
             }
             "groups" | "group-settings" => fleet.spec.has_groups(),
             "users" => may_share,
+            "zones" => fleet.spec.has_zones(),
             "redaction" | "trim" => fleet.spec.has_removals(),
             "notes" => {
                 may_have_flags
                     || may_share
+                    || fleet.spec.has_zones()
                     || fleet.spec.has_removals()
                     || fleet.spec.has_brace_keys()
                     || fleet.spec.has_single_key()

@@ -3,7 +3,8 @@
 //! The [`operator`] records the node states requested by its acknowledged `ECLUSTER` commands (orders). After the
 //! faults, the cluster must [`settle`] in exactly those states. Unsafe or invalid commands must be rejected, and safe
 //! commands accepted. [`losses`] destroys disks and machines, and [`copies`] starts servers on directories that the
-//! cluster must refuse. [`era`] rebuilds the cluster after a restore or a recovery.
+//! cluster must refuse. [`era`] rebuilds the cluster after a restore or a recovery. [`zones`] changes and
+//! cuts off zones.
 
 mod copies;
 mod era;
@@ -13,6 +14,7 @@ mod operator;
 mod orders;
 mod settle;
 mod view;
+mod zones;
 
 use serde::{Deserialize, Serialize};
 use sierradb_io::Prng;
@@ -20,8 +22,8 @@ use sierradb_io::Prng;
 pub(super) use self::era::{Memory, rebuild};
 use self::operator::Operator;
 use super::{Script, Seat, Timed, pick};
-use crate::mutants::{Mutant, server};
-use crate::spec::RunSpec;
+use crate::mutants::{Mutant, server, servers};
+use crate::spec::{LARGE_NODES, RunSpec};
 use crate::violation::Checked;
 
 #[rustfmt::skip]
@@ -36,6 +38,10 @@ pub(super) const BUGS: &[Mutant] = &[
     server("empty_first_node_serves", "a first node that lost its disk serves an empty database", 400),
     server("copy_keeps_running", "a copy of a running node is not stopped", 300),
     server("divergence_ignored", "a replica with a different history is accepted", 300),
+    servers(LARGE_NODES, "lost_zone_recreated", "the replicas of a lost zone are recreated in the other two", 20),
+    servers(LARGE_NODES, "greeting_drops_zones", "a greeting carries the node table without its zones", 10),
+    server("zones_without_flag", "zones are recorded although their feature flag is not enabled", 100),
+    server("zone_change_ignored", "a node that restarts in another zone keeps its old one", 200),
     Mutant { beside: Some(super::RoleKind::Backup), ..server("late_cursor_accepted", "a cursor that has seen discarded events is accepted after a restore", 200) },
 ];
 
@@ -71,6 +77,10 @@ pub enum Step {
     /// Rolls one of three nodes back to a disk snapshot while a second node is down, so that the third node has
     /// committed events that the other two lack.
     Diverge { node: u8, key: u32 },
+    /// Restarts `node` in the zone with this number.
+    ChangeZone { node: u8, zone: u8 },
+    /// Cuts the zone of `node` off from the other zones, once all moves have finished. It ends the script.
+    LoseZone { node: u8 },
 }
 
 /// An `ECLUSTER KEEP`, `DRAIN` or `REMOVE` command.
@@ -108,6 +118,15 @@ fn order(draw: &mut Prng, node: u8) -> Order {
 }
 
 pub(super) fn draw(draw: &mut Prng, spec: &mut RunSpec) -> Vec<Script<Step>> {
+    if spec.settings.nodes == LARGE_NODES {
+        return vec![zones::draw_loss(draw, spec)];
+    }
+    let mut script = draw_changes(draw, spec);
+    zones::add_to(&mut script, spec);
+    vec![script]
+}
+
+fn draw_changes(draw: &mut Prng, spec: &mut RunSpec) -> Script<Step> {
     let (is_single, settings) = (spec.settings.nodes == 1, &mut spec.settings);
     let joiners = if is_single { draw.pick(&[1, 2, 2, 2, 3, 3]) } else { draw.pick(&[0, 1, 1, 2]) };
     let joiners = joiners.copied().unwrap_or(1).min(6 - settings.nodes);
@@ -141,10 +160,10 @@ pub(super) fn draw(draw: &mut Prng, spec: &mut RunSpec) -> Vec<Script<Step>> {
         4 => Step::LoseDisk { node: 0, via: small(draw), old_disk_returns: false },
         5 => Step::Pause { order: order(draw, node), for_ms: 3_000 },
         6 => Step::Transfer { via: small(draw), bucket: small(draw).into(), node },
-        _ => return vec![script],
+        _ => return script,
     };
     script.push(Timed { at_ms: at_ms.max(faults_ms), step: last });
-    vec![script]
+    script
 }
 
 /// Generates a random step of a kind enabled in the bit mask `kinds`. Most steps target the node `favourite`, so that
@@ -170,7 +189,7 @@ fn disturbance(draw: &mut Prng, kinds: u64, favourite: u8) -> Option<Step> {
 
 pub(super) async fn play(seat: &Seat, script: &[Timed<Step>]) -> Checked {
     let mut operator = Operator::new(seat);
-    if operator.seat.replaces_soon() && operator.is_cluster() {
+    if (seat.replaces_soon() || seat.spec().has_zones()) && operator.is_cluster() {
         operator.begin_changes().await?; // the cluster may change by itself
     }
     for Timed { at_ms, step } in script {
@@ -180,6 +199,11 @@ pub(super) async fn play(seat: &Seat, script: &[Timed<Step>]) -> Checked {
             operator.finish().await?;
             seat.alone().await;
             return copies::diverge(&mut operator, *node, *key).await;
+        }
+        if let Step::LoseZone { node } = step {
+            operator.finish().await?;
+            seat.alone().await;
+            return zones::lose(&mut operator, *node).await;
         }
         let has_spare_voter = seat.fleet().factor.get() > 2 && operator.dead.is_none();
         if matches!(step, Step::StartCopy { is_older: true, .. }) && !has_spare_voter {
@@ -214,6 +238,7 @@ async fn carry_out(operator: &mut Operator<'_>, step: &Step) -> Checked {
         }
         Step::LoseMachine { node, via } => losses::machine(operator, node, via).await,
         Step::StartCopy { node, is_older } => copies::start(operator, node, is_older).await,
-        Step::Diverge { .. } => Ok(()),
+        Step::ChangeZone { node, zone } => zones::change(operator, node, zone).await,
+        Step::Diverge { .. } | Step::LoseZone { .. } => Ok(()),
     }
 }

@@ -191,6 +191,7 @@ impl Shrinker<'_> {
             self.attempt(change);
         }
         self.attempt(|spec| spec.settings.listens_at_first = false);
+        self.attempt(|spec| spec.settings.zones = 0);
     }
 
     fn machine(&mut self) {

@@ -74,6 +74,8 @@ pub struct Machine {
     pub launch: Cell<Launch>,
     /// Machine-specific setting overrides for the next start.
     pub own_settings: RefCell<BTreeMap<String, String>>,
+    /// The number of the zone for the next start, if the run has zones.
+    pub zone: Cell<Option<usize>>,
     /// The membership status.
     pub standing: Cell<Standing>,
     /// The result of each failed or unrequested server exit, in order.
@@ -182,6 +184,7 @@ impl Fleet {
             launch: Cell::new(if founders > 1 { Launch::Founder(number) } else { Launch::Single }),
             own_settings: RefCell::default(),
             standing: Cell::new(if number < founders { Standing::Member } else { Standing::Spare }),
+            zone: Cell::new(spec.has_zones().then(|| number % usize::from(spec.settings.zones))),
             exits: RefCell::default(),
             disk_changes: Cell::new(0),
             bare_start_ms: Cell::new(0),
@@ -333,6 +336,9 @@ impl Fleet {
         let mut settings = self.spec.server_settings();
         let mut set = |key: &str, value: String| settings.insert(key.to_owned(), value);
         set("network.client_address", format!("'{}'", machine.address()));
+        if let Some(zone) = machine.zone.get() {
+            set("node.zone", format!("'{zone}'"));
+        }
         match machine.launch.get() {
             Launch::Single => drop(set("replication.factor", "1".to_owned())),
             Launch::Founder(index) => {

@@ -137,7 +137,8 @@ pub(super) async fn machine(operator: &mut Operator<'_>, node: u8, via: u8) -> C
     operator.dead = Some(victim);
     fleet.machine(victim).standing.set(Standing::Dead);
     operator.seat.stage.count("machines lost");
-    if operator.seat.replaces_soon() {
+    // The last node of a zone is not replaced automatically.
+    if operator.seat.replaces_soon() && !operator.seat.spec().has_zones() {
         return Ok(());
     }
     let began_ms = now_ms();

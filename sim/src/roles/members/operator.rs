@@ -59,6 +59,8 @@ pub(super) struct Operator<'a> {
     pub(super) abandoned: usize,
     /// Whether an unanswered `ECLUSTER MOVES` command may still take effect.
     pub(super) may_pause: bool,
+    /// Whether the operator has killed a node to change its zone.
+    pub(super) has_killed: bool,
     /// Spare machines that hold the old disk of a replaced node.
     pub(super) old_disks: BTreeSet<usize>,
 }
@@ -74,6 +76,7 @@ impl<'a> Operator<'a> {
             dead: None,
             abandoned: 0,
             may_pause: false,
+            has_killed: false,
             old_disks: BTreeSet::new(),
         }
     }
@@ -149,8 +152,10 @@ impl<'a> Operator<'a> {
         let rotten = rotten.and_then(|machine| disks.node_on(machine));
         // Treat the run as fault-free only if this is the only role, because other roles also stop servers.
         let spec = self.seat.spec();
-        let is_undisturbed =
-            spec.nemesis.is_empty() && spec.roles.len() == 1 && !self.seat.replaces_soon();
+        let is_undisturbed = spec.nemesis.is_empty()
+            && spec.roles.len() == 1
+            && !self.seat.replaces_soon()
+            && !self.has_killed;
         let undisturbed = is_undisturbed.then(|| fleet.factor.get().into());
         disks.members(|members| {
             members.unsound = members.unsound.or(rotten);

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use super::operator::Operator;
-use super::{Verb, joins, orders, view};
+use super::{Verb, joins, orders, view, zones};
 use crate::disks::{DIR, Device};
 use crate::lane::everything::fleet::Standing;
 use crate::oracle::members::machine_of;
@@ -104,8 +104,10 @@ async fn compare(operator: &Operator<'_>) -> Checked {
             Verb::Remove => {
                 // Require a removed node to exit only if no faults were injected, because a node that was down or
                 // partitioned may never learn of its removal.
-                let is_told =
-                    is_dead || !operator.seat.spec().nemesis.is_empty() || exits.contains(&Ok(()));
+                let is_told = is_dead
+                    || operator.has_killed
+                    || !operator.seat.spec().nemesis.is_empty()
+                    || exits.contains(&Ok(()));
                 require(is_told, "members", "removed-node-runs", || {
                     format!("node {number}: {exits:?}")
                 })?;
@@ -181,6 +183,7 @@ async fn compare_view(
         || Violation::new("members", "no-reply", format!("n{} does not reply", machine + 1));
     let mut link = operator.seat.connect(machine).await.ok_or_else(silent)?;
     let mut nodes = view::nodes(&mut link).await.ok_or_else(silent)?;
+    zones::compare(operator, machine, &nodes, holders)?;
     let known = nodes.len();
     nodes.retain(|node, row| states.contains_key(node) || row.state != "joining");
     // Accept `joining` for a dead node. If it died before the leader saw it up, it never became active, has no

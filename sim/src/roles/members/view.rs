@@ -14,6 +14,8 @@ pub(super) struct NodeRow {
     /// `up`, `down` or `refused`.
     pub(super) status: String,
     pub(super) state: String,
+    /// The recorded zone. The names of simulated zones are numbers.
+    pub(super) zone: Option<usize>,
 }
 
 /// Returns whether the field `name` of a reply row is the boolean `true`.
@@ -43,7 +45,12 @@ pub(super) async fn nodes(link: &mut Link) -> Option<BTreeMap<usize, NodeRow>> {
         let (address, status) = (text(field(row, "client_address")), text(field(row, "status")));
         Some((
             number(row, "node_id")?,
-            NodeRow { address, status, state: text(field(row, "state")) },
+            NodeRow {
+                address,
+                status,
+                state: text(field(row, "state")),
+                zone: text(field(row, "zone")).parse().ok(),
+            },
         ))
     };
     rows(link, "NODES").await?.iter().map(node).collect()
