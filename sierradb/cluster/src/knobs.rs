@@ -53,7 +53,7 @@ sierradb_io::knobs! {
     MAX_HELD: usize = 1024, least 16;
 
     /// Maximum number of read index requests that a replica has in flight. Further readers share the next request.
-    READ_INDEX_REQUESTS: usize = 8, least 1;
+    READ_INDEX_REQUESTS: usize = 32, least 1;
 
     /// Maximum number of reads in flight to one peer. Further reads wait, so that these requests and their replies
     /// leave room on the link for appends.

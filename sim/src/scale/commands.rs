@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use sierradb_protocol::Value;
+use sierradb_protocol::id::uuid_v7_with_partition_hash_from;
 
-use super::cluster::{Client, Cluster, EVENTS, Role, SETTLE, append, failed, key, scan};
+use super::cluster::{Client, Cluster, EVENTS, Role, SETTLE, append, failed, scan};
 use super::net::ROUND_TRIP;
 use super::report::Figure;
 use crate::roles::reply::{field, items, text};
@@ -109,7 +110,9 @@ impl Probe {
                 let event = items(field(&page, "events")).first().unwrap_or(&Value::Null);
                 (format!("EGET {}", text(field(event, "event_id"))), 1)
             }
-            Self::GetUnknown => (format!("EGET {}", key(partition)), 0),
+            Self::GetUnknown => {
+                (format!("EGET {}", uuid_v7_with_partition_hash_from(1, 1, 1, partition)), 0)
+            }
             Self::CrowdedScan => {
                 // The reads start a millisecond apart, so that each finds others in flight.
                 let read = async |nth| {

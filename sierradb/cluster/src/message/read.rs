@@ -57,6 +57,11 @@ pub(crate) enum Question {
         bucket_id: u16,
         event_id: Uuid,
     },
+    /// Like `EventIn`, but a miss is reported at once, and proves nothing. Requires protocol version 2.
+    LikelyEvent {
+        bucket_id: u16,
+        event_id: Uuid,
+    },
 }
 
 /// The wire form of a `ReadRange`.

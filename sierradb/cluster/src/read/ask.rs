@@ -40,22 +40,23 @@ impl Node {
             }
         }
         let hinted = database.partition_of_key(event_id);
-        let (mut best, mut buckets) = (None, Vec::from_iter(0..database.bucket_count()));
-        // The ids that the server generates or derives name their partition. No other event takes priority over one there.
-        if matches!(event_id.get_version_num(), 7 | 8) {
-            let bucket_id = buckets.remove((hinted.get() % database.bucket_count()).into());
-            best = self.event_in(bucket_id, event_id).await?;
-            if best.as_ref().is_some_and(|it| it.partition_id == hinted) {
-                return Ok(best);
+        let bucket_id = hinted.get() % database.bucket_count();
+        // The ids that the server generates or derives name their partition, and an event there takes priority.
+        let is_hinted = |event: &EventRecord| event.partition_id == hinted;
+        if matches!(event_id.get_version_num(), 7 | 8) && !self.serves(bucket_id) {
+            let question = Question::LikelyEvent { bucket_id, event_id };
+            let found = shared.ask(hinted, question, ReadError::NoLeader { bucket_id }).await?;
+            if let Some(event) = found.events.into_iter().find(is_hinted) {
+                return Ok(Some(event));
             }
         }
         let mut lookups: FuturesUnordered<_> =
-            buckets.into_iter().map(|it| self.event_in(it, event_id)).collect();
-        while let Some(found) = lookups.try_next().await? {
-            best = best
-                .into_iter()
-                .chain(found)
-                .min_by_key(|it| (it.partition_id != hinted, it.partition_id));
+            (0..database.bucket_count()).map(|it| self.event_in(it, event_id)).collect();
+        let mut best: Option<EventRecord> = None;
+        while !best.as_ref().is_some_and(is_hinted)
+            && let Some(found) = lookups.try_next().await?
+        {
+            best = best.into_iter().chain(found).min_by_key(|it| (!is_hinted(it), it.partition_id));
         }
         Ok(best)
     }
@@ -242,6 +243,9 @@ impl Shared {
     fn worded_for(&self, node: NodeId, question: &Question) -> Option<Question> {
         let is_outdated = || self.peers().get(&node).is_some_and(|peer| peer.is_outdated);
         Some(match *question {
+            Question::LikelyEvent { bucket_id, event_id } if self.protocol_of(node) < 2 => {
+                self.worded_for(node, &Question::EventIn { bucket_id, event_id })?
+            }
             Question::Search { partition, range, .. } if !self.knows_filters(node)? => {
                 filtered::unfiltered(partition, range)
             }
@@ -413,7 +417,13 @@ impl Shared {
                 let event = database.read_event(event_id).await?;
                 EventBatch { events: event.into_iter().collect(), has_more: false }.into()
             }
-            Question::EventIn { bucket_id, event_id } => {
+            Question::LikelyEvent { bucket_id, event_id }
+                if matches!(database.read_event_in(bucket_id, event_id).await, Ok(None)) =>
+            {
+                ReadReply::Events { events: Vec::new(), has_more: false }
+            }
+            Question::EventIn { bucket_id, event_id }
+            | Question::LikelyEvent { bucket_id, event_id } => {
                 let catch_up = self.catch_up_for_another(PartitionId::new(bucket_id));
                 let event = self.event_here(bucket_id, event_id, catch_up).await?;
                 EventBatch { events: event.into_iter().collect(), has_more: false }.into()

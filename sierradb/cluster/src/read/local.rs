@@ -12,6 +12,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use futures_util::future::join_all;
 use sierradb::{PartitionId, ReadError};
 use sierradb_io::{Mono, mutant, site};
 
@@ -51,6 +52,13 @@ impl Node {
     pub fn with_local_reads(&self) -> Self {
         let local_reads = Some(Arc::new(self.shared.local_readers.add()));
         Self { shared: Arc::clone(&self.shared), local_reads }
+    }
+
+    /// Waits briefly for the replicas that lack a recent read index, so that the next reads can be local.
+    pub async fn prepare_local_reads(&self) {
+        let buckets = (0..self.shared.database.bucket_count()).filter(|it| self.serves(*it));
+        let waits = join_all(buckets.map(|it| self.catch_up(PartitionId::new(it))));
+        self.shared.io.timeout(LOCAL_READ_RENEWAL, waits).await;
     }
 
     /// Returns a handle whose reads are linearizable.

@@ -204,7 +204,7 @@ fn run_base(caller: &mut Caller<'_>, command: Command, target: Target) -> Work {
         Command::Module(ModuleQuery::List) => Work::Done(Reply::Tree(Value::Array(vec![]))),
         Command::Module(ModuleQuery::Help) => Work::Done(Reply::Help("MODULE")),
         Command::Cluster(_) => Work::Done(Refusal::NoClusterSupport.into()),
-        Command::ReadOnly => Work::Done(system::read_only(caller)),
+        Command::ReadOnly => system::read_only(caller),
         Command::ReadWrite => Work::Done(system::read_write(caller)),
     }
 }

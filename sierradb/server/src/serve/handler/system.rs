@@ -151,12 +151,16 @@ pub(crate) fn reset(caller: &mut Caller<'_>) -> Reply {
 }
 
 /// Runs `READONLY`, after which reads may use this node's replicas without asking their leaders.
-pub(crate) fn read_only(caller: &mut Caller<'_>) -> Reply {
-    let reader = &caller.shared.reader;
-    caller.state.local_reader = reader.database.node().map(|node| {
-        Arc::new(Reader { database: node.with_local_reads().into(), ..Reader::clone(reader) })
-    });
-    Reply::OK
+pub(crate) fn read_only(caller: &mut Caller<'_>) -> Work {
+    let Some(node) = caller.shared.database.node() else { return Work::Done(Reply::OK) };
+    let node = node.with_local_reads();
+    let reader = Reader { database: node.clone().into(), ..Reader::clone(&caller.shared.reader) };
+    caller.state.local_reader = Some(Arc::new(reader));
+    let future = async move {
+        node.prepare_local_reads().await;
+        Reply::OK
+    };
+    Work::Alone { future: Box::pin(future) }
 }
 
 /// Runs `READWRITE`, which makes reads linearizable again.
