@@ -91,7 +91,8 @@ pub const KEYS: &[Key] = &[
     ),
     key("bucket.count", number(1, 1_024), Some("4")).help(
         "Number of buckets. Each bucket is an independent log on disk and the unit of \
-         replication. Fixed when the data directory is created",
+         replication. Fixed when the data directory is created; `sierradb restore --buckets` can \
+         raise it",
     ),
     key("cache.capacity_bytes", at_least(0), Some("268435456")).help(
         "Size in bytes of the block cache for reads. The default shrinks if `memory.limit_bytes` \
@@ -99,15 +100,15 @@ pub const KEYS: &[Key] = &[
     ),
     key("cache.filter_bytes", at_least(0), Some("268435456")).help(
         "Maximum memory in bytes for index filters, which let lookups skip index files. The \
-         default shrinks if `memory.limit_bytes` is below 2 GiB",
+         default is an eighth of `memory.limit_bytes`",
     ),
     key("cache.head_bytes", at_least(0), Some("100663296")).help(
         "Maximum memory in bytes for caching the latest version of each stream. The default \
-         shrinks if `memory.limit_bytes` is below 2 GiB",
+         shrinks if `memory.limit_bytes` is below 2 GiB, and is a 32nd of a limit above 3 GiB",
     ),
     key("cache.stream_bytes", at_least(0), None).help(
         "Maximum memory in bytes for the events of recently read streams; 0 turns this cache off. \
-         The default is an eighth of `memory.limit_bytes`, but at most 4 GiB",
+         The default is an eighth of `memory.limit_bytes`",
     ),
     key("cluster.allow_join", Kind::Switch, Some("false")).help(
         "Run a single server as the first node of a cluster that other nodes can join. Requires a \
