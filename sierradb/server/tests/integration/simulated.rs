@@ -3,6 +3,7 @@
 mod cluster;
 mod groups;
 mod lagging;
+mod remote_reads;
 mod routing;
 
 use std::path::Path;

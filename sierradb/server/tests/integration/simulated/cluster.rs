@@ -12,7 +12,7 @@ use bytes::Bytes;
 use futures_util::future::join3;
 use sierradb_io::sim::{MemNet, SimConfig, SimHost, run};
 use sierradb_io::{
-    Class, ClusterLink, Fut, LinkEvent, Listener, Net, NetFut, NodeId, SendError, Stream,
+    Class, ClusterLink, Fut, LinkEvent, Listener, Net, NetFut, NodeId, SendError, Shutdown, Stream,
 };
 use sierradb_server::Server;
 use sierradb_server::config::Transport;
@@ -40,6 +40,7 @@ pub(super) enum Setup {
 pub(super) struct SimCluster {
     pub(super) leader: SimServer,
     pub(super) follower: SimServer,
+    leader_id: NodeId,
     net: Arc<SharedNet>,
 }
 
@@ -51,19 +52,22 @@ impl SimCluster {
                 net: host.net(),
                 setup,
                 is_cut: Arc::default(),
+                full: Arc::default(),
                 sent: Arc::default(),
             });
             let servers = Box::pin(join3(start(&net, 0), start(&net, 1), start(&net, 2))).await;
             let mut servers = <[SimServer; 3]>::from(servers);
             let mut client = servers[0].connect().await;
+            let mut leader_id = LEADER;
             if setup == Setup::OneReplica {
                 let holder = integer(&client.succeed("ECLUSTER WHERE 0").await.list("replicas")[0]);
+                leader_id = NodeId(u32::try_from(holder).unwrap() + 1);
                 servers.swap(0, usize::try_from(holder).unwrap());
             } else {
                 client.succeed("ECLUSTER TRANSFER 0 0").await;
             }
             let [leader, follower, third] = servers;
-            let cluster = Self { leader, follower, net };
+            let cluster = Self { leader, follower, leader_id, net };
             cluster.sleep(Duration::from_secs(2)).await;
             test(&cluster, cluster.leader.connect().await, cluster.follower.connect().await).await;
             for server in [cluster.leader, cluster.follower, third] {
@@ -79,6 +83,15 @@ impl SimCluster {
     /// Drops the Raft messages to the follower from now on. It can still send requests to the other nodes.
     pub(super) fn stop_replication(&self) {
         self.net.is_cut.store(true, Ordering::Relaxed);
+    }
+
+    /// Leaves the leader no room for requests and replies on its links for a while.
+    pub(super) async fn fill_links(&self, duration: Duration) {
+        let drained = Shutdown::new();
+        *self.net.full.lock().unwrap() = Some((self.leader_id, drained.clone()));
+        self.sleep(duration).await;
+        *self.net.full.lock().unwrap() = None;
+        drained.cancel();
     }
 
     /// Returns how often `text` has occurred in the messages between the nodes.
@@ -122,6 +135,8 @@ struct SharedNet {
     net: MemNet,
     setup: Setup,
     is_cut: Arc<AtomicBool>,
+    /// The node whose links have no room for replies, and the signal that ends that.
+    full: Arc<Mutex<Option<(NodeId, Shutdown)>>>,
     sent: Arc<Mutex<Vec<u8>>>,
 }
 
@@ -148,10 +163,20 @@ struct FilteredLink {
     net: SharedNet,
 }
 
+impl FilteredLink {
+    fn full_until(&self, class: Class) -> Option<Shutdown> {
+        let (node, drained) = self.net.full.lock().unwrap().clone()?;
+        (node == self.local() && class == Class::Rpc).then_some(drained)
+    }
+}
+
 impl ClusterLink for FilteredLink {
     fn try_send(&self, peer: NodeId, class: Class, body: Bytes) -> Result<(), SendError> {
         if peer == FOLLOWER && class == Class::Raft && self.net.is_cut.load(Ordering::Relaxed) {
             return Ok(());
+        }
+        if self.full_until(class).is_some() {
+            return Err(SendError::Full);
         }
         let (mut body, flag) = (body.to_vec(), b"group-settings");
         if self.net.setup == Setup::OldLeader
@@ -173,7 +198,10 @@ impl ClusterLink for FilteredLink {
     }
 
     fn ready(&self, peer: NodeId, class: Class) -> Fut<'_, ()> {
-        self.link.ready(peer, class)
+        match self.full_until(class) {
+            Some(drained) => Box::pin(async move { drained.cancelled().await }),
+            None => self.link.ready(peer, class),
+        }
     }
 
     fn recv(&self) -> Fut<'_, LinkEvent> {

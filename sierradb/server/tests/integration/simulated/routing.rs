@@ -4,15 +4,14 @@ use std::time::Duration;
 
 use super::SimClient;
 use super::cluster::{Setup, SimCluster};
-use crate::resp::{Fields, integer, text};
+use crate::resp::{Fields, integer};
 
 async fn leads(client: &mut SimClient) -> Vec<i64> {
     client.succeed("HELLO 3 LAYOUT").await.list("leads").iter().map(integer).collect()
 }
 
-async fn forwarded(client: &mut SimClient) -> usize {
-    let info = text(&client.succeed("INFO stats").await);
-    info.lines().find_map(|it| it.strip_prefix("total_forwarded_requests:")?.parse().ok()).unwrap()
+async fn forwarded(client: &mut SimClient) -> u64 {
+    client.counter("stats", "total_forwarded_requests").await
 }
 
 #[test]

@@ -83,3 +83,24 @@ fn few_buckets(charter: &Charter, active: usize) -> Option<String> {
         format!("there are more nodes ({active}) than buckets ({buckets}), so some nodes lead none: to use them all, {remedy}")
     })
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_bucket_depends_on_a_zone_that_has_half_of_its_voters() {
+        let zone = |name: char| Zone::try_from(name.to_string()).unwrap();
+        let zones = (1..).map(NodeId).zip("aabc".chars().map(zone)).collect();
+        let bucket = |bucket, nodes: &[u32]| BucketView {
+            bucket,
+            leader: None,
+            applied: 0,
+            replicas: nodes.iter().map(|it| (NodeId(*it), None)).collect(),
+            learners: Vec::new(),
+            takes_part: true,
+        };
+        let buckets = [bucket(0, &[1, 3, 4]), bucket(1, &[1, 2, 3]), bucket(2, &[1, 2, 3, 4])];
+        assert_eq!(exposed_buckets(&zones, &buckets), [(&zone('a'), vec![1, 2])].into());
+    }
+}
