@@ -16,7 +16,7 @@ use crate::oracle::rights::user::User;
 use crate::roles::reply::ok;
 use crate::roles::words;
 use crate::violation::require;
-use crate::workload::stage::now_ms;
+use crate::workload::stage::{now_ms, sleep_ms};
 
 /// How long an undisturbed server may take to close a connection, besides the latency of the network.
 const CLOSE_MS: u64 = 1_000;
@@ -144,6 +144,8 @@ async fn begin(
         }
         (Activity::Blocked, _) => {
             connection.link.send(&[words("EREAD STREAMS idle-1 BLOCK 60000")]).await;
+            // No reply confirms that the request has arrived, and the change must not overtake it.
+            sleep_ms(admin.seat.spec().settings.latency_max_ms).await;
         }
         _ => {}
     }
