@@ -320,7 +320,9 @@ impl SierraClient {
 
     async fn open_watched(&self, only: Option<usize>) -> Result<Connection, ClientError> {
         let mut liveness = Liveness::default();
-        let (node, redis) = self.open(only, || liveness.watch(self.shared.policy.config())).await?;
+        // Without the box, every request would allocate and copy room for this large future.
+        let open = Box::pin(self.open(only, || liveness.watch(self.shared.policy.config())));
+        let (node, redis) = open.await?;
         Ok(Connection::new(redis, node, liveness))
     }
 

@@ -3,8 +3,10 @@
 //! Requests are built as words, because most command types hold a key as a UUID, which depends on the server's key rule.
 
 use std::fmt;
+use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::Poll;
 use std::time::Duration;
 
 use redis::Cmd;
@@ -42,7 +44,8 @@ const STATEFUL: [&str; 12] = [
 /// Builds a request. An option, tuple or list stands for the words in it.
 macro_rules! words {
     ($($word:expr),+ $(,)?) => {{
-        let mut words = redis::Cmd::new();
+        // A load or a small append fits without reallocation.
+        let mut words = redis::Cmd::with_capacity(16, 256);
         $(words.arg($word);)+
         words
     }};
@@ -285,7 +288,13 @@ impl Session {
         // Requests take turns to open the shared connection, so the timeout of each turn does not bound this wait.
         // Those for a given node must leave time to try another.
         let limit = if node.is_some() { patience } else { left.saturating_add(patience) };
-        let connected = self.closed.interrupt(within(limit, connect)).await?;
+        self.check_open()?;
+        // The connection is usually open, and then it needs no timer.
+        let mut connect = std::pin::pin!(connect);
+        let connected = match poll_fn(|context| Poll::Ready(connect.as_mut().poll(context))).await {
+            Poll::Ready(connected) => Ok(connected),
+            Poll::Pending => Box::pin(self.closed.interrupt(within(limit, connect))).await?,
+        };
         let mut connection = connected
             .map_err(|error| Error::unavailable(format!("failed to connect: {error}")))?
             .map_err(Error::before_sending)?;
