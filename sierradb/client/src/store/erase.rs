@@ -57,7 +57,7 @@ async fn snapshots(scope: &Scope, stream: &str, reason: Option<&str>) -> Result<
         Err(Error::NotFound { .. }) => Ok(Erased::default()),
         Err(Error::Denied { message, code }) => {
             let message = format!(
-                "failed to erase the snapshots ({message}): let the user append to {snapshots:?}, and repeat the call"
+                "erased the events, but not the snapshots ({message}): let the user append to {snapshots:?}, and repeat the call"
             );
             Err(Error::Denied { message, code })
         }

@@ -154,7 +154,7 @@ impl<E> Group<E> {
                     self.parked().await?.into_iter().find(holds)
                 {
                     let message = format!(
-                        "group {name:?} has parked stream {stream:?} ({reason}): fix the cause, and then call retry"
+                        "group {name:?} has parked stream {stream:?} ({reason}): fix the cause, and then call retry unless the group has revisit"
                     );
                     return Err(Error::Parked { message, stream: stream.clone() });
                 }

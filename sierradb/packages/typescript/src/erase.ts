@@ -22,7 +22,7 @@ export async function erase({ client, key }: Scope, stream: string, options: { r
     } catch (error) {
       if (error instanceof Denied) {
         const remedy = `let the user append to '${snapshots}', and repeat the call`;
-        throw new Denied(`failed to erase the snapshots (${error.message}): ${remedy}`, { code: error.code });
+        throw new Denied(`erased the events, but not the snapshots (${error.message}): ${remedy}`, { code: error.code });
       }
       if (!(error instanceof NotFound)) throw error;
     }

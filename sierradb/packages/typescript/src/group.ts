@@ -151,7 +151,7 @@ export class Group<E extends AnyEvent = AnyEvent> {
       const parked = (await this.parked()).find((each) => each.partition === partition && each.stream === stream);
       if (parked && parked.sequence <= sequence && !parked.retrying) {
         const problem = `group '${this.name}' has parked stream '${stream}' (${parked.reason})`;
-        throw new Parked(`${problem}: fix the cause, and then call retry`, { stream });
+        throw new Parked(`${problem}: fix the cause, and then call retry unless the group has revisit`, { stream });
       }
       if (performance.now() >= deadline) {
         const problem = `group '${this.name}' has not handled the write to stream '${stream}' in time`;

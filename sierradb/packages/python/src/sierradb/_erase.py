@@ -31,7 +31,7 @@ async def erase(client: Client, key: str | None, stream: str, reason: str | None
                     replies.append(await send(snapshots))
             except Denied as error:
                 raise Denied(
-                    f"failed to erase the snapshots ({error}): "
+                    f"erased the events, but not the snapshots ({error}): "
                     f"let the user append to {snapshots!r}, and repeat the call",
                     code=error.code,
                 ) from None

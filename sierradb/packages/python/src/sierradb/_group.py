@@ -154,7 +154,7 @@ class GroupCommands:
                 if is_same_stream and each.sequence <= sequence and not each.retrying:
                     raise Parked(
                         f"group {self.name!r} has parked stream {stream!r} ({each.reason}): "
-                        "fix the cause, and then call retry",
+                        "fix the cause, and then call retry unless the group has revisit",
                         stream=stream,
                     )
             if time.monotonic() >= deadline:
