@@ -103,10 +103,10 @@ sierradb_io::knobs! {
     REMOTE_READS_AT_ONCE: usize = 1_024, least 4;
 
     /// The number of remote streams or partitions that a subscription or an unordered read fetches before their turn.
-    PREFETCH_READS: usize = 8, least 1;
+    PREFETCH_READS: usize = 16, least 1;
 
-    /// The most events in one such read.
-    PREFETCH_EVENTS: usize = 1_024, least 8;
+    /// The most events that they fetch from another node at a time. It exceeds a local batch, to save round trips.
+    REMOTE_BATCH_EVENTS: usize = 1_024, least 8;
 
     /// An ordered read fetches this many events more from a remote partition than it expects to need, because a second
     /// read would delay the whole page.

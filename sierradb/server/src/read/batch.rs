@@ -11,6 +11,7 @@ use sierradb_io::mutant;
 use sierradb_protocol::PartitionId;
 
 use super::plan::Reader;
+use crate::base::knobs::{REMOTE_BATCH_EVENTS, SUBSCRIPTION_BATCH_EVENTS};
 use crate::data::store::Store;
 use crate::data::whole::search_whole;
 
@@ -22,6 +23,14 @@ pub(crate) struct SourceBatch {
     pub(crate) has_more: bool,
     /// The number of trimmed events that the read skipped before `next`.
     pub(crate) trimmed: u64,
+}
+
+/// Returns the most events to read from `source` at a time.
+pub(crate) fn batch_events(database: &Store, source: &Source) -> usize {
+    match database.is_remote(source.partition) {
+        true => REMOTE_BATCH_EVENTS.get(),
+        false => SUBSCRIPTION_BATCH_EVENTS.get(),
+    }
 }
 
 /// Reads the next events of a source, or its next matches if there is a `search`. Only partitions can be searched.

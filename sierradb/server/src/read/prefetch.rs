@@ -13,7 +13,7 @@ use tokio::sync::oneshot;
 use super::batch::{SourceBatch, find_on};
 use super::plan::Reader;
 use crate::base::filters::HeldSearch;
-use crate::base::knobs::{PREFETCH_EVENTS, PREFETCH_READS, SUBSCRIPTION_BATCH_BYTES};
+use crate::base::knobs::{PREFETCH_READS, REMOTE_BATCH_EVENTS, SUBSCRIPTION_BATCH_BYTES};
 use crate::base::limits::PREFETCH_KEPT;
 
 type Outcome = Result<SourceBatch, ReadError>;
@@ -55,7 +55,7 @@ impl<'a> Prefetcher<'a> {
                 return;
             }
             let watermark = feed.watermark(source.partition);
-            let max_events = wanted.min(PREFETCH_EVENTS.get());
+            let max_events = wanted.min(REMOTE_BATCH_EVENTS.get());
             if nth > 0 && !self.has(source) && store.is_remote(source.partition) {
                 let prefetch = self.spawn(source, watermark, max_events);
                 self.pending.extend(prefetch);
@@ -70,7 +70,7 @@ impl<'a> Prefetcher<'a> {
         }
     }
 
-    pub(crate) fn has(&self, source: &Source) -> bool {
+    fn has(&self, source: &Source) -> bool {
         self.pending.iter().any(|it| it.source == *source)
     }
 
@@ -78,7 +78,7 @@ impl<'a> Prefetcher<'a> {
         let Reader { io, output, .. } = &**self.reader;
         // Replies keep at least half of the memory that is granted without waiting.
         let spare_bytes = output.open_bytes().checked_sub(output.max_bytes() / 4)?;
-        let max_bytes = SUBSCRIPTION_BATCH_BYTES.get();
+        let max_bytes = SUBSCRIPTION_BATCH_BYTES.get() / 2;
         let lease = (max_bytes <= spare_bytes).then(|| output.try_take(max_bytes))??;
         let (claim, mut claimed) = oneshot::channel::<oneshot::Sender<Outcome>>();
         let (reader, search, from) =

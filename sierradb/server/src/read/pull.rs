@@ -20,7 +20,7 @@ use sierradb_protocol::reply::PageHead;
 use sierradb_protocol::{Cursor, PartitionId, Refusal};
 
 use super::ahead::{self, Ahead};
-use super::batch::{find_whole, read_on, wait_at_most};
+use super::batch::{batch_events, find_whole, read_on, wait_at_most};
 use super::concurrent::read_each;
 use super::cursor::{refuse_ahead, sources_at, sources_at_ends, sources_in_order};
 use super::meter::Meter;
@@ -31,7 +31,6 @@ use super::prefetch::Prefetcher;
 use super::{backward, starts};
 use crate::base::blocking::time_left;
 use crate::base::errors;
-use crate::base::knobs::SUBSCRIPTION_BATCH_EVENTS;
 use crate::base::limits::AHEAD_WAIT_MS;
 
 /// Runs a read and returns its encoded reply, which is incomplete if `meter` has run short of memory.
@@ -160,13 +159,10 @@ impl Pull<'_> {
             prefetcher.start(sources, events_left);
             let Some(source) = sources.next_behind(&end_of) else { return };
             let (end, events) =
-                (end_of(source.partition), events_left.min(SUBSCRIPTION_BATCH_EVENTS.get()));
+                (end_of(source.partition), events_left.min(batch_events(&reader.database, source)));
             let batch = match search.filter(|_| plan.is_whole) {
                 Some(search) => {
                     Box::pin(find_whole(reader, source, search, events, bytes_left)).await
-                }
-                None if prefetcher.has(source) => {
-                    prefetcher.read(source, events_left, bytes_left).await
                 }
                 None => prefetcher.read(source, events, bytes_left).await,
             };

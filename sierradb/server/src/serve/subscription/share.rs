@@ -12,7 +12,7 @@ use sierradb_io::{mutant, site};
 use sierradb_net::limits::OWN_OUTPUT_BYTES;
 use sierradb_net::{OutputBudget, OutputLease, PushClosed};
 
-use crate::base::knobs::{SUBSCRIPTION_BATCH_BYTES, SUBSCRIPTION_BATCH_EVENTS};
+use crate::base::knobs::SUBSCRIPTION_BATCH_BYTES;
 use crate::serve::shared::Shared;
 use crate::serve::subscription::handle::Subscription;
 
@@ -59,14 +59,14 @@ impl Share {
     }
 
     /// Returns the event and byte limits of the next read. The first event is read regardless of its size.
-    pub(super) fn batch(&self, output: &OutputBudget) -> (usize, usize) {
+    pub(super) fn batch(&self, output: &OutputBudget, max_events: usize) -> (usize, usize) {
         match self {
             Self::Usual if !output.is_short() => {
                 // Read only as much as fits in free output memory. A larger batch would get no memory lease, and would
                 // be discarded and read again repeatedly.
                 let half = output.open_bytes() / 2;
                 (
-                    (half / FRAME_BYTES).clamp(1, SUBSCRIPTION_BATCH_EVENTS.get()),
+                    (half / FRAME_BYTES).clamp(1, max_events),
                     half.min(SUBSCRIPTION_BATCH_BYTES.get()),
                 )
             }
@@ -116,10 +116,10 @@ mod tests {
     #[test]
     fn subscription_batch_size_is_limited_by_free_output_memory() {
         let output = OutputBudget::new(64 << 10);
-        let (events, bytes) = Share::Usual.batch(&output);
+        let (events, bytes) = Share::Usual.batch(&output, 256);
         assert!(events > LITTLE_EVENTS);
         assert!(output.try_take(events * FRAME_BYTES + bytes).is_some());
-        let whole = (SUBSCRIPTION_BATCH_EVENTS.get(), SUBSCRIPTION_BATCH_BYTES.get());
-        assert_eq!(Share::Usual.batch(&OutputBudget::default()), whole);
+        let whole = (256, SUBSCRIPTION_BATCH_BYTES.get());
+        assert_eq!(Share::Usual.batch(&OutputBudget::default(), 256), whole);
     }
 }

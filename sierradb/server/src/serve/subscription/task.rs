@@ -17,10 +17,9 @@ use crate::base::clients::Client;
 use crate::base::errors;
 use crate::base::event::view;
 use crate::base::filters::HeldSearch;
-use crate::base::knobs::SUBSCRIPTION_BATCH_EVENTS;
 use crate::base::limits::{BROKEN_CHANNEL_PAUSE, EXPLAIN_TIMEOUT};
 use crate::read::ahead::{self, Ahead};
-use crate::read::batch::{SourceBatch, read_on, wait_for_events, watch};
+use crate::read::batch::{SourceBatch, batch_events, read_on, wait_for_events, watch};
 use crate::read::concurrent::look_up;
 use crate::read::prefetch::Prefetcher;
 use crate::serve::pubsub::Form;
@@ -197,15 +196,8 @@ async fn deliver(
                 None => continue,
             }
         };
-        let batch = match read(
-            shared,
-            subscription,
-            turn.source(),
-            &mut prefetcher,
-            share.batch(&shared.output),
-        )
-        .await
-        {
+        let limits = share.batch(&shared.output, batch_events(&shared.database, turn.source()));
+        let batch = match read(shared, subscription, turn.source(), &mut prefetcher, limits).await {
             Ok(batch) => batch,
             Err(error) => {
                 turn.failed(error); // deliver the other sources before reporting the error
@@ -344,9 +336,7 @@ async fn read(
 ) -> Result<SourceBatch, ReadError> {
     loop {
         let room = usize::try_from(subscription.room()).unwrap_or(usize::MAX);
-        // A prefetched batch may be larger than usual, unless memory is short.
-        let takes_all = events == SUBSCRIPTION_BATCH_EVENTS.get() && prefetcher.has(source);
-        let events = if takes_all { room } else { room.min(events) };
+        let events = room.min(events);
         shared.turns.next().await;
         match prefetcher.read(source, events, bytes).await {
             Err(ReadError::NoLeader { .. }) => shared.io.sleep(LEADER_WAIT).await,
