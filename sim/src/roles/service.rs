@@ -28,7 +28,6 @@ pub(super) const BUGS: &[Mutant] = &[
     servers(3, "local_reads_never_expire", "a replica that is cut off serves reads after READONLY for ever", 100),
     servers(3, "readwrite_ignored", "reads stay local after READWRITE", 200),
     server("last_bucket_unwatched", "a reader of several remote buckets is not woken by the last one", 400),
-    server("prefetch_hides_new_events", "a prefetched batch counts as complete although events have arrived since", 400),
     Mutant { beside: Some(RoleKind::Groups), ..servers(3, "call_without_timeout", "a request to another node waits forever for a lost reply", 200) },
 ];
 

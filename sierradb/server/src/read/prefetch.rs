@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use sierradb::{EventRecord, ReadError, Source, Sources, Subject};
-use sierradb_io::{TaskName, mutant, site};
+use sierradb_io::{TaskName, site};
 use tokio::sync::oneshot;
 
 use super::batch::{SourceBatch, find_on};
@@ -133,8 +133,7 @@ impl<'a> Prefetcher<'a> {
         let Prefetch { watermark, claim, .. } = self.pending.swap_remove(at);
         let Reader { io, database, .. } = &**self.reader;
         // The caller assumes that a complete batch reaches the current watermark.
-        let is_overtaken = database.local().watch_all().watermark(source.partition) > watermark
-            && !mutant!(io, prefetch_hides_new_events);
+        let is_overtaken = database.local().watch_all().watermark(source.partition) > watermark;
         let (taker, taken) = oneshot::channel();
         claim.send(taker).ok()?;
         let outcome = taken.await.ok()?;
