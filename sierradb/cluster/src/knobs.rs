@@ -55,9 +55,11 @@ sierradb_io::knobs! {
     /// Maximum number of read index requests that a replica has in flight. Further readers share the next request.
     READ_INDEX_REQUESTS: usize = 32, least 1;
 
-    /// Maximum number of reads in flight to one peer. Further reads wait, so that these requests and their replies
-    /// leave room on the link for appends.
-    OPEN_READS_PER_PEER: usize = 256, least 8;
+    /// Maximum number of reads in flight to one peer. Further reads wait, so that the link has room for appends.
+    OPEN_READS_PER_PEER: usize = 512, least 16;
+
+    /// The most of those reads that are for one bucket, so that a bucket without a leader does not hold up the others.
+    OPEN_READS_PER_BUCKET: usize = 128, least 8;
 
     /// Number of events in the first chunk of a read that this node serves for a peer. The chunk size doubles after
     /// each chunk that is read within `PIECE_QUICK`.

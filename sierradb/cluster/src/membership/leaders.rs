@@ -6,7 +6,6 @@
 use std::sync::Arc;
 
 use futures_util::StreamExt;
-use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 use sierradb_io::NodeId;
 
@@ -68,15 +67,22 @@ impl Shared {
             let reports = self.gossip.fresh(self.io.clock().now());
             let mut silent: Vec<NodeId> = self.greetings().keys().copied().collect();
             silent.retain(|node| reports.of(*node).is_none());
-            let mut requests = Vec::new();
-            for bucket_id in 0..self.database.bucket_count() {
-                if !silent.is_empty() && self.replicas.active(bucket_id).is_none() {
-                    let mut nodes = self.replicas.others(bucket_id);
-                    nodes.retain(|node| silent.contains(node));
-                    requests.extend(nodes.into_iter().map(|it| self.ask_who_leads(it, bucket_id)));
+            if silent.is_empty() {
+                continue;
+            }
+            for bucket_id in
+                (0..self.database.bucket_count()).filter(|it| self.replicas.active(*it).is_none())
+            {
+                for node in
+                    self.replicas.others(bucket_id).into_iter().filter(|it| silent.contains(it))
+                {
+                    // Each request has its own task, so that a frozen peer does not delay the next round.
+                    let shared = Arc::clone(&self);
+                    self.mind("leaders", node.0.into(), async move {
+                        shared.ask_who_leads(node, bucket_id).await;
+                    });
                 }
             }
-            join_all(requests).await;
         }
     }
 }

@@ -200,7 +200,9 @@ impl Node {
         let here = shared.event_here(bucket_id, event_id, self.catch_up(partition)).await;
         let Err(error) = here else { return here };
         let question = Question::EventIn { bucket_id, event_id };
-        Ok(shared.ask(partition, question, error).await?.events.into_iter().next())
+        let event = shared.ask(partition, question, error).await?.events.into_iter().next();
+        // The event can be from another bucket of the node that has answered.
+        Ok(event.inspect(|it| shared.record_remote_read(it.partition_id)))
     }
 }
 
@@ -321,16 +323,14 @@ impl Shared {
             open.retain(|node| !unable.contains(node));
             open.sort_by_key(|node| Some(*node) != leader);
             for node in std::mem::take(&mut open) {
-                match self.spawn_read_on(node, question.clone()).await {
+                match self.spawn_read_on(node, bucket_id, question.clone()).await {
                     Some(answer @ ReadReply::Failed(_)) => {
                         unable.push(node);
                         failed = Some(answer);
                     }
                     Some(ReadReply::NotNow) | None => open.push(node),
                     Some(found) => {
-                        if let Some(handle) = self.replicas.handle(bucket_id) {
-                            handle.freshness.bypass(self.io.clock().now());
-                        }
+                        self.record_remote_read(partition);
                         return Some(found);
                     }
                 }
@@ -349,6 +349,7 @@ impl Shared {
     async fn spawn_read_on(
         self: &Arc<Self>,
         node: NodeId,
+        bucket_id: u16,
         question: Question,
     ) -> Option<ReadReply> {
         let (shared, (mut sender, reply)) = (Arc::clone(self), oneshot::channel());
@@ -356,14 +357,20 @@ impl Shared {
             tokio::select! {
                 biased; // a cancelled read should not be sent
                 () = sender.closed() => {}
-                reply = shared.read_on(node, &question) => drop(sender.send(reply)),
+                reply = shared.read_on(node, bucket_id, &question) => drop(sender.send(reply)),
             }
         });
         reply.await.ok()?
     }
 
-    async fn read_on(&self, node: NodeId, question: &Question) -> Option<ReadReply> {
-        let _permit = self.calls.read_permit(node).await?;
+    async fn read_on(
+        &self,
+        node: NodeId,
+        bucket_id: u16,
+        question: &Question,
+    ) -> Option<ReadReply> {
+        let _permits =
+            self.io.timeout(CALL_TIMEOUT, self.calls.read_permits(node, bucket_id)).await??;
         let asked = self.calls.ask(node, Content::Read(self.worded_for(node, question)?)).ok()?;
         match self.io.timeout(CALL_TIMEOUT, asked).await?.ok()? {
             Content::Found(reply) => Some(reply),

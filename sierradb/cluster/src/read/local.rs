@@ -35,7 +35,7 @@ impl Freshness {
         self.confirmed_ns.fetch_max(asked.0, Ordering::AcqRel);
     }
 
-    pub(super) fn bypass(&self, now: Mono) {
+    fn bypass(&self, now: Mono) {
         self.bypassed_ns.fetch_max(now.0, Ordering::AcqRel);
     }
 
@@ -91,6 +91,13 @@ impl Node {
 }
 
 impl Shared {
+    /// Records that a reader has seen another node's copy of a partition, which can be ahead of the local one.
+    pub(super) fn record_remote_read(&self, partition: PartitionId) {
+        if let Some(handle) = self.replicas.handle(partition.get() % self.database.bucket_count()) {
+            handle.freshness.bypass(self.io.clock().now());
+        }
+    }
+
     /// Renews the read index of a replica whenever a client wants local reads, until the replica is retired.
     pub(crate) async fn keep_fresh(self: Arc<Self>, handle: Arc<ReplicaHandle>) {
         let renew = async {

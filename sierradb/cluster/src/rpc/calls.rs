@@ -10,7 +10,7 @@ use sierradb::Database;
 use sierradb_io::{Class, ClusterLink, Fut, Io, LinkEpoch, NodeId, SendError, TaskName, mutant};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, oneshot};
 
-use crate::knobs::OPEN_READS_PER_PEER;
+use crate::knobs::{OPEN_READS_PER_BUCKET, OPEN_READS_PER_PEER};
 use crate::limits::{CALL_TIMEOUT, WAITING_REPLIES_BYTES, WAITING_REPLY_OVERHEAD_BYTES};
 use crate::message::rpc::{Content, Envelope};
 use crate::node::Shared;
@@ -53,8 +53,8 @@ struct CallTable {
     /// The append batches in flight on this leader, as peer, bucket and arrival number.
     in_work: BTreeSet<Work>,
     last_work: u64,
-    /// The permits for reads in flight to each peer.
-    reads: BTreeMap<NodeId, Arc<Semaphore>>,
+    /// The permits for reads in flight to each peer, in total and for each bucket.
+    reads: BTreeMap<(NodeId, Option<u16>), Arc<Semaphore>>,
 }
 
 type Work = (NodeId, u16, u64);
@@ -139,11 +139,18 @@ impl Calls {
         Envelope { number, content }.encode_with_clock(self.database.order_clock_ns())
     }
 
-    /// Waits until another read may be sent to `peer`. Returns `None` if that takes longer than a request may.
-    pub(crate) async fn read_permit(&self, peer: NodeId) -> Option<OwnedSemaphorePermit> {
-        let new = || Arc::new(Semaphore::new(OPEN_READS_PER_PEER.get()));
-        let permits = Arc::clone(self.lock().reads.entry(peer).or_insert_with(new));
-        self.io.timeout(CALL_TIMEOUT, permits.acquire_owned()).await?.ok()
+    /// Waits until another read of a bucket may be sent to `peer`. The caller must apply a timeout.
+    pub(crate) async fn read_permits(
+        &self,
+        peer: NodeId,
+        bucket_id: u16,
+    ) -> Option<[OwnedSemaphorePermit; 2]> {
+        let acquire = |bucket, limit| {
+            let new = || Arc::new(Semaphore::new(limit));
+            Arc::clone(self.lock().reads.entry((peer, bucket)).or_insert_with(new)).acquire_owned()
+        };
+        let of_bucket = acquire(Some(bucket_id), OPEN_READS_PER_BUCKET.get()).await.ok()?;
+        Some([of_bucket, acquire(None, OPEN_READS_PER_PEER.get()).await.ok()?])
     }
 
     /// Sends a message that needs no reply. It is lost if the link has no room.

@@ -99,8 +99,8 @@ sierradb_io::knobs! {
     /// The number of local streams or partitions that one request reads concurrently.
     LOCAL_READS_AT_ONCE: usize = 8, least 2;
 
-    /// The number of streams or partitions for which one request waits for other nodes concurrently.
-    REMOTE_READS_AT_ONCE: usize = 1_024, least 4;
+    /// The number of streams or partitions whose ends one request looks up concurrently in a cluster.
+    CLUSTER_LOOKUPS_AT_ONCE: usize = 1_024, least 4;
 
     /// The number of remote streams or partitions that a subscription or an unordered read fetches before their turn.
     PREFETCH_READS: usize = 16, least 1;

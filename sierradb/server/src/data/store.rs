@@ -91,6 +91,14 @@ impl Store {
         self.node.as_ref()
     }
 
+    /// Returns this store without the effect of `READONLY`. Only such a store can tell that a position does not exist.
+    pub(crate) fn linearizable(&self) -> Self {
+        Self {
+            database: self.database.clone(),
+            node: self.node.as_ref().map(Node::without_local_reads),
+        }
+    }
+
     /// Returns whether reads of a partition run on another node.
     pub(crate) fn is_remote(&self, partition: PartitionId) -> bool {
         self.node.as_ref().is_some_and(|it| !it.serves(partition.get() % self.bucket_count()))

@@ -59,12 +59,7 @@ async fn look_at(database: &Store, source: &Source) -> Result<Option<Ahead>, Rea
     let end = match (here, database.node()) {
         (Ok(end), _) if end >= next => return Ok(None),
         (end, None) => end?,
-        // Even after `READONLY`, only the leader can tell that a position does not exist.
-        (_, Some(node)) => {
-            Store::from(node.without_local_reads())
-                .next_position(partition, &source.subject)
-                .await?
-        }
+        (_, Some(_)) => database.linearizable().next_position(partition, &source.subject).await?,
     };
     if end >= next {
         return Ok(None);

@@ -75,10 +75,10 @@ async fn learn_end(
         store.learn_removals(partition.get() % store.bucket_count()).await?;
     }
     let known = store.local().watch_all().watermark(partition);
-    if from.is_some_and(|from| from <= known) {
-        Ok(known)
-    } else {
-        store.certain_end(partition).await
+    match from {
+        Some(from) if from <= known => Ok(known),
+        Some(_) => store.linearizable().certain_end(partition).await,
+        None => store.certain_end(partition).await,
     }
 }
 

@@ -4,7 +4,7 @@ use futures_util::{Stream, StreamExt, TryStreamExt, stream};
 use sierradb::ReadError;
 use sierradb_protocol::PartitionId;
 
-use crate::base::knobs::{LOCAL_READS_AT_ONCE, REMOTE_READS_AT_ONCE};
+use crate::base::knobs::{CLUSTER_LOOKUPS_AT_ONCE, LOCAL_READS_AT_ONCE};
 use crate::data::store::Store;
 
 /// Runs `lookups`, whose results are small, and returns the results in order or the first error.
@@ -14,14 +14,14 @@ pub(crate) async fn look_up<T, F: Future<Output = Result<T, ReadError>>>(
 ) -> Result<Vec<T>, ReadError> {
     // In a cluster, a lookup in a local replica waits for other nodes too.
     let at_once = match store.node() {
-        Some(_) => REMOTE_READS_AT_ONCE.get(),
+        Some(_) => CLUSTER_LOOKUPS_AT_ONCE.get(),
         None => LOCAL_READS_AT_ONCE.get(),
     };
     stream::iter(lookups).buffered(at_once).try_collect().await
 }
 
-/// Runs `read` for each of `requests`, and yields the results in any order. Few local reads run at once, because each
-/// can load a large event.
+/// Runs `read` for each of `requests`, and yields the results in any order. Only a few reads per node run at once,
+/// because each can load a large event.
 pub(super) fn read_each<T, F: Future>(
     store: &Store,
     requests: Vec<(PartitionId, T)>,
@@ -29,8 +29,10 @@ pub(super) fn read_each<T, F: Future>(
 ) -> impl Stream<Item = F::Output> {
     let (remote, local): (Vec<_>, Vec<_>) =
         requests.into_iter().partition(|(partition, _)| store.is_remote(*partition));
+    let nodes =
+        store.node().filter(|_| !remote.is_empty()).map_or(1, |it| it.members().len().max(1));
     stream::select(
-        stream::iter(remote).map(read).buffer_unordered(REMOTE_READS_AT_ONCE.get()),
+        stream::iter(remote).map(read).buffer_unordered(nodes * LOCAL_READS_AT_ONCE.get()),
         stream::iter(local).map(read).buffered(LOCAL_READS_AT_ONCE.get()),
     )
 }

@@ -49,8 +49,13 @@ fn a_local_read_does_not_go_back_after_a_read_that_another_node_has_answered() {
 }
 
 #[test]
-fn readonly_does_not_apply_to_ordered_reads_write_ids_or_the_check_of_a_cursor() {
-    for (request, events) in [("EALL 0 ORDERED", 1), ("EWRITTEN w KEY s", 1), ("EALL #", 0)] {
+fn readonly_does_not_apply_to_ordered_reads_write_ids_or_the_check_of_a_position() {
+    for (request, events) in [
+        ("EALL 0 ORDERED", 1),
+        ("EWRITTEN w KEY s", 1),
+        ("EALL #", 0),
+        ("EREAD KEY s FROM 1 REV", 1),
+    ] {
         SimCluster::run(Setup::Replicated, async |cluster, mut leader, mut follower| {
             follower.succeed("EALL 0 ORDERED").await;
             follower.succeed("READONLY").await;
@@ -82,6 +87,7 @@ fn a_subscriber_gets_an_event_that_arrives_after_its_stream_was_prefetched() {
         for (stream, partition) in [("a", 0), ("b", 0), ("b", 0), ("c", 1)] {
             append(&mut leader, stream, partition).await;
         }
+        other.succeed("HELLO 3").await;
         let [zero, one] = [0, 1].map(key);
         let streams =
             format!("a PARTITION_KEY {zero} b PARTITION_KEY {zero} c PARTITION_KEY {one}");
