@@ -309,6 +309,7 @@ impl Course {
     async fn follow(&self, seat: &Seat, node: &Node, number: u16, next: &Cell<u64>) -> Checked {
         let (partition, database) = (PartitionId::new(number), node.database());
         let Ok(watch) = database.watch(partition) else { return Ok(()) };
+        let _remote = node.watch(std::iter::once(partition));
         loop {
             seat.io.sleep(5 * LOOK).await;
             let end = watch.past(next.get()).await;
