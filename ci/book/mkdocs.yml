@@ -57,6 +57,7 @@ nav:
       - Backup and restore: operate/backup.md
       - Export and import events: operate/export.md
       - Run a cluster: operate/cluster.md
+      - Three zones: operate/zones.md
       - Change a cluster: operate/members.md
       - Upgrade: operate/upgrade.md
       - Troubleshooting: operate/troubleshooting.md

@@ -17,7 +17,7 @@ const IDLE: &str = "idle messages per node and second";
 /// A number of messages or round trips.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Figure {
-    /// What was measured.
+    /// The name of the measurement.
     pub name: &'static str,
     /// The number, or the reason why the command failed.
     pub value: Result<f64, Violation>,
