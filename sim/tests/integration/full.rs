@@ -62,6 +62,7 @@ async fn course(seat: Seat, appended: &Cell<u64>, done: &Cell<u64>) {
     }
     let machine = seat.machines.first().expect("its machine");
     let feed = node.database().watch_all();
+    let _remote = node.watch(std::iter::once(PARTITION));
     feed.until(|feed| feed.watermark(PARTITION) >= EVENTS / 10).await;
     machine.inject(Fault::Fill { free_bytes: 0 });
     while machine.mark_hits("replica.behind") == 0 {
