@@ -135,14 +135,21 @@ impl Layout {
             .collect()
     }
 
-    /// Checks a bucket in node `own`'s reply to `ECLUSTER PARTITIONS <partition>`, while all nodes are up.
+    /// Checks a bucket in node `own`'s reply to `ECLUSTER PARTITIONS <partition>`, while all members are up. A node that has
+    /// died can still be a voter. Its disk is not in the model, so its reported index is accepted.
     pub(super) fn check_bucket(&self, own: u64, bucket: &Bucket, found: &Json) -> Checked {
+        let matched = |node: u64| {
+            let mut listed = items(found).iter().flat_map(|it| items(field(it, "replicas")));
+            self.last_index(node, bucket).or_else(|| {
+                field(listed.find(|it| number(it, "node_id") == node)?, "match").as_u64()
+            })
+        };
         let replica = |node: &u64| {
             json!({
                 "node_id": node,
                 "state": if bucket.leader == Some(*node) { "leader" } else { "follower" },
-                "match": self.last_index(*node, bucket).filter(|_| bucket.leader == Some(own)),
-                "caught_up": bucket.voters.contains(node).then_some(true),
+                "match": matched(*node).filter(|_| bucket.leader == Some(own)),
+                "caught_up": bucket.voters.contains(node).then(|| self.is_up(*node)),
             })
         };
         let commit = self.last_index(own, bucket).filter(|_| bucket.holders().any(|it| it == own));
@@ -249,9 +256,12 @@ impl Layout {
                 );
                 // The lag metric may be absent for a replica that has been down since the leader was elected.
                 if self.is_up(node) || metrics.get(&name).is_some() {
-                    let [ahead, behind] =
-                        [own, node].map(|it| self.last_index(it, bucket).unwrap_or(0));
-                    metrics.expect(&name, ahead.saturating_sub(behind))?;
+                    let ahead = self.last_index(own, bucket).unwrap_or(0);
+                    match self.last_index(node, bucket) {
+                        Some(behind) => metrics.expect(&name, ahead.saturating_sub(behind))?,
+                        // The node has died, and the model does not have its disk.
+                        None => metrics.expect_between(&name, 0, ahead)?,
+                    }
                     samples += 1;
                 }
             }
