@@ -5,6 +5,7 @@ mod groups;
 mod lagging;
 mod remote_reads;
 mod routing;
+mod users;
 
 use std::path::Path;
 use std::time::Duration;

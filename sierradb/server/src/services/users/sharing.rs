@@ -8,7 +8,8 @@
 //! - A node never reverts to older users: if notes are lost, it keeps its copy until `ACL SHARE` begins a later epoch.
 //! - An upgraded database shares nothing before `ACL SHARE`.
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::pin::pin;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
@@ -34,6 +35,8 @@ use crate::data::store::Store;
 pub(super) struct SharingState {
     /// Held while comparing the shared users in the log with the users file, or while changing either.
     turn: Mutex<()>,
+    /// The number of changes that have succeeded through this node of a cluster.
+    changes: AtomicU64,
     /// Whether the users file is a symbolic link or is set by `auth.users_file`. If so, the node does not share users.
     pub(super) is_external: bool,
     /// Whether the users file existed at startup, or was written since.
@@ -51,6 +54,7 @@ impl SharingState {
         let is_external = sources.is_external().await;
         Self {
             turn: Mutex::new(()),
+            changes: 0.into(),
             is_external,
             has_file: has_file.into(),
             is_new: false.into(),
@@ -157,7 +161,9 @@ impl<'a> Sharing<'a> {
     pub(super) async fn change(self, change: Change) -> Result<usize, ChangeError> {
         if self.store.node().is_some() {
             let _turn = self.turn().await?;
-            return self.retry(|| self.try_change(change.clone())).await;
+            let removed = self.retry(|| self.try_change(change.clone())).await?;
+            self.state().changes.fetch_add(1, Ordering::Relaxed);
+            return Ok(removed);
         }
         // Write the users file first, so that access can be revoked even while the log refuses appends.
         let removed = self.update(Update::Local(change)).await?.removed;
@@ -378,10 +384,18 @@ impl<'a> Sharing<'a> {
         }
     }
 
-    /// Acquires the lock that serialises ACL changes. The wait times out only while bucket 0 has no leader.
+    /// Acquires the lock that serialises ACL changes. The wait continues for as long as earlier changes keep succeeding.
+    /// That ends, because the lock is fair.
     async fn turn(self) -> Result<MutexGuard<'a, ()>, Refusal> {
-        let turn = self.notes().io.timeout(USERS_CHANGE_TIMEOUT, self.state().turn.lock());
-        turn.await.ok_or(Refusal::PartitionUnavailable)
+        let changes = || self.state().changes.load(Ordering::Relaxed);
+        let mut lock = pin!(self.state().turn.lock());
+        loop {
+            let before = changes();
+            match self.notes().io.timeout(USERS_CHANGE_TIMEOUT, &mut lock).await {
+                None if changes() != before => {}
+                turn => return turn.ok_or(Refusal::PartitionUnavailable),
+            }
+        }
     }
 
     async fn update(self, update: Update) -> Result<Changed, UsersError> {
