@@ -64,6 +64,12 @@ impl Holdings {
         Self { readers: buckets.into_iter().map(reader).collect(), ..Self::default() }
     }
 
+    /// Returns the index of the last log entry of a bucket. The first frame has index 2.
+    pub(super) fn last_index(&self, bucket: u16) -> u64 {
+        let segments = self.segments.values().filter(|it| it.bucket == bucket);
+        1 + segments.map(|it| it.frames.len() as u64).sum::<u64>()
+    }
+
     /// Reads the frames written since the last call, and updates the sizes of the index files.
     pub(super) fn refresh(&mut self, host: &SimHost) {
         let files: BTreeMap<PathBuf, u64> = host.files().into_iter().collect();

@@ -16,7 +16,7 @@ use super::layout::{Bucket, Layout, Member};
 use super::tools::{Exit, FAILED, Readiness};
 use super::{http, watch};
 use crate::disks::DIR;
-use crate::lane::everything::fleet::Halt;
+use crate::lane::everything::fleet::{Halt, Standing};
 use crate::oracle::notes::required_flags;
 use crate::reader::segment_name;
 use crate::roles::files::View;
@@ -131,6 +131,7 @@ impl Inspection<'_> {
         let mut layout = Layout {
             buckets,
             partitions: self.seat.spec().settings.partitions,
+            dead: self.read_dead_disks(),
             ..Layout::default()
         };
         for (node, machine) in &self.machines {
@@ -151,6 +152,18 @@ impl Inspection<'_> {
         }
         self.check_tools(&layout, is_cluster).await?;
         Ok(layout)
+    }
+
+    fn read_dead_disks(&self) -> BTreeMap<u64, Option<Holdings>> {
+        let (fleet, world) = (self.seat.fleet(), &self.seat.stage.world);
+        let read = |number| {
+            let (node, machine) = (world.disks.node_on(number)? as u64, fleet.machine(number));
+            let mut holdings = Holdings::new(DIR, 0..world.buckets);
+            holdings.refresh(&machine.host);
+            (!self.machines.contains_key(&node))
+                .then_some((node, (!machine.has_rot.get()).then_some(holdings)))
+        };
+        fleet.with_standing(Standing::Dead).into_iter().filter_map(read).collect()
     }
 
     /// Reads a member's disk, and checks that it has logs for exactly the buckets that `layout` assigns to the member.

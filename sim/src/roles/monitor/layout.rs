@@ -34,6 +34,8 @@ pub(super) struct Bucket {
 pub(super) struct Layout {
     /// The members by node number.
     pub(super) members: BTreeMap<u64, Member>,
+    /// The disks of the nodes that have died. A disk with bit rot is `None`, because its logs may be unreadable.
+    pub(super) dead: BTreeMap<u64, Option<Holdings>>,
     pub(super) buckets: Vec<Bucket>,
     pub(super) partitions: u16,
 }
@@ -88,11 +90,18 @@ impl Layout {
         }
     }
 
-    /// Returns the index of the last log entry of `bucket` on `node`. The first frame has index 2.
+    /// Returns the index of the last log entry of `bucket` on the member `node`.
     fn last_index(&self, node: u64, bucket: &Bucket) -> Option<u64> {
-        let segments =
-            self.members.get(&node)?.holdings.segments.values().filter(|it| it.bucket == bucket.id);
-        Some(1 + segments.map(|it| it.frames.len() as u64).sum::<u64>())
+        Some(self.members.get(&node)?.holdings.last_index(bucket.id))
+    }
+
+    /// Returns the lowest and highest index that the leader may know `node` to have stored. A dead node may not have
+    /// acknowledged its entries to this leader.
+    fn matched(&self, node: u64, bucket: &Bucket) -> (u64, u64) {
+        match self.dead.get(&node) {
+            Some(disk) => (0, disk.as_ref().map_or(u64::MAX, |it| it.last_index(bucket.id))),
+            None => self.last_index(node, bucket).map_or((0, 0), |it| (it, it)),
+        }
     }
 
     fn led_by(&self, node: u64) -> impl Iterator<Item = &Bucket> {
@@ -136,13 +145,15 @@ impl Layout {
     }
 
     /// Checks a bucket in node `own`'s reply to `ECLUSTER PARTITIONS <partition>`, while all members are up. A node that has
-    /// died can still be a voter. Its disk is not in the model, so its reported index is accepted.
+    /// died can still be a voter.
     pub(super) fn check_bucket(&self, own: u64, bucket: &Bucket, found: &Json) -> Checked {
         let matched = |node: u64| {
-            let mut listed = items(found).iter().flat_map(|it| items(field(it, "replicas")));
-            self.last_index(node, bucket).or_else(|| {
-                field(listed.find(|it| number(it, "node_id") == node)?, "match").as_u64()
-            })
+            let lists = items(found)
+                .iter()
+                .flat_map(|it| ["replicas", "learners"].map(|name| field(it, name)));
+            let listed = lists.flat_map(items).find(|it| number(it, "node_id") == node);
+            let (low, high) = self.matched(node, bucket);
+            listed.map(|it| number(it, "match").clamp(low, high))
         };
         let replica = |node: &u64| {
             json!({
@@ -257,11 +268,12 @@ impl Layout {
                 // The lag metric may be absent for a replica that has been down since the leader was elected.
                 if self.is_up(node) || metrics.get(&name).is_some() {
                     let ahead = self.last_index(own, bucket).unwrap_or(0);
-                    match self.last_index(node, bucket) {
-                        Some(behind) => metrics.expect(&name, ahead.saturating_sub(behind))?,
-                        // The node has died, and the model does not have its disk.
-                        None => metrics.expect_between(&name, 0, ahead)?,
-                    }
+                    let (low, high) = self.matched(node, bucket);
+                    metrics.expect_between(
+                        &name,
+                        ahead.saturating_sub(high),
+                        ahead.saturating_sub(low),
+                    )?;
                     samples += 1;
                 }
             }
