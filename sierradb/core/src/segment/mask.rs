@@ -47,7 +47,11 @@ pub(super) fn key_of(mask: u8) -> Option<[u8; 8]> {
 /// XORs `body` with pattern `mask`. Applying it twice restores the body.
 pub(crate) fn apply(mask: u8, body: &mut [u8]) {
     let pattern = pattern(mask);
-    for (byte, key) in body.iter_mut().zip(pattern.iter().cycle()) {
+    let (words, rest) = body.as_chunks_mut();
+    for word in words {
+        *word = (u64::from_ne_bytes(*word) ^ u64::from_ne_bytes(pattern)).to_ne_bytes();
+    }
+    for (byte, key) in rest.iter_mut().zip(pattern) {
         *byte ^= key;
     }
 }
