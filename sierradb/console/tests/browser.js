@@ -4,7 +4,7 @@ import { execSync } from "node:child_process";
 import { chromium } from "playwright-core";
 
 export function launch() {
-  const executablePath = execSync("command -v chromium || command -v chromium-browser", { encoding: "utf8" }).trim();
+  const executablePath = execSync("command -v chromium-headless-shell || command -v chromium || command -v chromium-browser", { encoding: "utf8" }).trim();
   const hosts = "--host-resolver-rules=MAP *.test 127.0.0.1, MAP * ~NOTFOUND, EXCLUDE 127.0.0.1";
   return chromium.launch({ executablePath, args: [hosts, "--disable-gpu", "--no-proxy-server"] });
 }

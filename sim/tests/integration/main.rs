@@ -21,3 +21,7 @@ mod settings;
 mod small_disks;
 mod stalled;
 mod start;
+
+/// The allocator of the real binary, which is faster than the system's.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;

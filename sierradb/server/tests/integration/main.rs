@@ -23,3 +23,7 @@ mod simulated;
 mod small_disk;
 mod store;
 mod wire;
+
+/// The allocator of the real binary, which is faster than the system's.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;

@@ -86,7 +86,10 @@ impl Follower {
     }
 
     fn is_done(&self, goal: &Goal) -> bool {
-        goal.lock().unwrap().as_ref().is_some_and(|goal| self.has_all(goal))
+        goal.lock()
+            .unwrap()
+            .as_ref()
+            .is_some_and(|goal| self.seen.len() >= goal.len() && self.has_all(goal))
     }
 }
 
