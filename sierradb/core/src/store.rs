@@ -115,24 +115,28 @@ impl Store {
     ///
     /// # Errors
     /// [`OpenError`].
-    pub(crate) async fn open(
+    pub(crate) fn open(
         io: Io,
         dir: &Path,
         options: DatabaseOptions,
         holding: Holding,
-    ) -> Result<Arc<Self>, OpenError> {
-        options.validate()?;
-        let opened = {
-            let (io, dir, options) = (io.clone(), dir.to_owned(), options.clone());
-            let world = io.clone();
-            on_own_thread(&world, async move { prepare(io, dir, options, holding).await }).await?
-        };
-        let store = Arc::new(Self::start(io, &options, opened));
-        if let Err(error) = store.recover_features().await {
-            store.close().await;
-            return Err(error);
-        }
-        Ok(store)
+    ) -> Fut<'_, Result<Arc<Self>, OpenError>> {
+        // The future is boxed, so that other crates do not compile it again.
+        Box::pin(async move {
+            options.validate()?;
+            let opened = {
+                let (io, dir, options) = (io.clone(), dir.to_owned(), options.clone());
+                let world = io.clone();
+                on_own_thread(&world, async move { prepare(io, dir, options, holding).await })
+                    .await?
+            };
+            let store = Arc::new(Self::start(io, &options, opened));
+            if let Err(error) = store.recover_features().await {
+                store.close().await;
+                return Err(error);
+            }
+            Ok(store)
+        })
     }
 
     fn start(io: Io, options: &DatabaseOptions, opened: Opened) -> Self {

@@ -19,7 +19,7 @@ use serde_json::json;
 use sierradb::Database;
 use sierradb::backup::Fork;
 use sierradb_cluster::JoinError;
-use sierradb_io::{Io, Listener, Shutdown, TaskName, site};
+use sierradb_io::{Fut, Io, Listener, Shutdown, TaskName, site};
 use sierradb_net::limits::OWN_OUTPUT_BYTES;
 use sierradb_net::{Acceptor, OutputBudget};
 use sierradb_protocol::KeyRule;
@@ -78,7 +78,12 @@ impl Server {
     ///
     /// # Errors
     /// Fails with a [`StartError`] if any step of startup fails. Nothing is left running.
-    pub async fn start(io: Io, mut config: Config) -> Result<Self, StartError> {
+    pub fn start(io: Io, config: Config) -> Fut<'static, Result<Self, StartError>> {
+        // The future is boxed, so that other crates do not compile it again.
+        Box::pin(Self::open(io, config))
+    }
+
+    async fn open(io: Io, mut config: Config) -> Result<Self, StartError> {
         let dir = config.dir.display();
         tracing::info!(target: "sierradb", "SierraDB {}, data directory {dir}", env!("CARGO_PKG_VERSION"));
         for warning in &config.warnings {

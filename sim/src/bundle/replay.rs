@@ -119,7 +119,7 @@ impl Replay<'_> {
     }
 
     async fn start(&self, config: &Config) -> Result<Server, Violation> {
-        let started = Box::pin(Server::start(self.io.clone(), config.clone())).await;
+        let started = Server::start(self.io.clone(), config.clone()).await;
         started.map_err(|error| Violation::new("recovery", "not-opened", error.to_string()))
     }
 

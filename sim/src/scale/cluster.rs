@@ -109,7 +109,7 @@ impl Cluster {
         }
         host.make_dir(DIR);
         let io = host.boot().with_net(Arc::<DelayedNet>::clone(&self.net));
-        Box::pin(Server::start(io, config)).await.map_err(failed)
+        Server::start(io, config).await.map_err(failed)
     }
 
     async fn fill(&self, partition: u16) -> Checked {

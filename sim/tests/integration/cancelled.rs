@@ -29,7 +29,7 @@ fn cancel_after(polls: u32, extra: &str) -> bool {
     let latency = Some(Latency { base_us: 1_000, per_mib_us: 0, tail_us: 0 });
     run_with(1, SimConfig { latency, ..SimConfig::default() }, async |host| {
         host.put_file("/data/users.acl", b"user default on >secret ~* +@all\n");
-        let (mut start, mut left) = (Box::pin(Server::start(host.boot(), config(extra))), polls);
+        let (mut start, mut left) = (Server::start(host.boot(), config(extra)), polls);
         let started = poll_fn(|context| {
             left -= 1;
             match start.as_mut().poll(context) {

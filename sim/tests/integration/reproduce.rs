@@ -73,7 +73,7 @@ async fn serve(host: &SimHost, op_log_bytes: u64, work: impl AsyncFnOnce(&Io)) {
     let config = config::check(loaded, &Machine { cores: 2, ..Machine::default() })
         .expect("the settings are valid");
     let io = host.boot();
-    let server = Box::pin(Server::start(io.clone(), config)).await.expect("the disk is healthy");
+    let server = Server::start(io.clone(), config).await.expect("the disk is healthy");
     work(&io).await;
     server.stop().await;
     host.kill();

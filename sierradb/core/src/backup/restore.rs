@@ -3,7 +3,7 @@
 
 use std::path::Path;
 
-use sierradb_io::{Io, mutant};
+use sierradb_io::{Fut, Io, mutant};
 use sierradb_protocol::{KeyRule, PartitionId};
 
 use super::copy::{Copied, LogWriter};
@@ -137,35 +137,39 @@ pub async fn restore_with(
 ///
 /// # Errors
 /// As [`restore`].
-pub async fn restore_split(
-    io: &Io,
-    from: &Path,
-    dir: &Path,
+pub fn restore_split<'a>(
+    io: &'a Io,
+    from: &'a Path,
+    dir: &'a Path,
     options: RestoreOptions,
-    split: Option<Split<'_>>,
-    on_report: OnReport<'_>,
-) -> Result<Restored, BackupError> {
-    let (disk, io) = TargetDisk::wrap(io);
-    let mirror = Mirror::open(&io, from).await?;
-    if let Some(fault) = &mirror.catalog.fault {
-        on_report(Report::SpareCatalogUsed(fault.clone()));
-    }
-    let first_ms = mirror.catalog.moments().next().map_or(0, |first| first.time_ms);
-    let is_early_enough = |it: &Moment| options.until_ms.is_none_or(|until| it.time_ms <= until);
-    let moment = mirror.catalog.moments().rfind(is_early_enough);
-    let moment = moment.ok_or(BackupError::TooEarly { first_ms })?;
-    let mut sizes = moment.sizes();
-    let split = split.filter(|it| it.bucket_count != sizes.bucket_count);
-    if let Some(split) = &split {
-        split.check(&moment, options)?;
-        sizes.bucket_count = split.bucket_count;
-    }
-    let restored = match staging::is_committed(&io, dir).await? {
-        true => finish_committed(&io, dir, &mirror, moment, &sizes, on_report).await?,
-        false => build(&io, &mirror, moment, dir, &sizes, options, split, on_report).await?,
-    };
-    disk.report(on_report);
-    Ok(restored)
+    split: Option<Split<'a>>,
+    on_report: OnReport<'a>,
+) -> Fut<'a, Result<Restored, BackupError>> {
+    // The future is boxed, so that other crates do not compile it again.
+    Box::pin(async move {
+        let (disk, io) = TargetDisk::wrap(io);
+        let mirror = Mirror::open(&io, from).await?;
+        if let Some(fault) = &mirror.catalog.fault {
+            on_report(Report::SpareCatalogUsed(fault.clone()));
+        }
+        let first_ms = mirror.catalog.moments().next().map_or(0, |first| first.time_ms);
+        let is_early_enough =
+            |it: &Moment| options.until_ms.is_none_or(|until| it.time_ms <= until);
+        let moment = mirror.catalog.moments().rfind(is_early_enough);
+        let moment = moment.ok_or(BackupError::TooEarly { first_ms })?;
+        let mut sizes = moment.sizes();
+        let split = split.filter(|it| it.bucket_count != sizes.bucket_count);
+        if let Some(split) = &split {
+            split.check(&moment, options)?;
+            sizes.bucket_count = split.bucket_count;
+        }
+        let restored = match staging::is_committed(&io, dir).await? {
+            true => finish_committed(&io, dir, &mirror, moment, &sizes, on_report).await?,
+            false => build(&io, &mirror, moment, dir, &sizes, options, split, on_report).await?,
+        };
+        disk.report(on_report);
+        Ok(restored)
+    })
 }
 
 async fn build(

@@ -18,7 +18,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use sierradb_io::{DiskError, DiskErrorKind, Io, mutant, site};
+use sierradb_io::{DiskError, DiskErrorKind, Fut, Io, mutant, site};
 use sierradb_protocol::PartitionId;
 use tokio::sync::Notify;
 
@@ -122,21 +122,24 @@ pub(crate) struct RecoveredReplica {
 ///
 /// # Errors
 /// [`OpenError`] if the disk fails or the directory belongs to a cluster. Corruption is not an error here.
-pub(crate) async fn recover(
-    io: &Io,
+pub(crate) fn recover<'a>(
+    io: &'a Io,
     bucket_id: u16,
-    settings: &RecoverySettings,
-) -> Result<Recovered, OpenError> {
-    for _ in 1..START_READ_ATTEMPTS {
-        match recover_once(io, bucket_id, settings, Unreadable::Fails).await {
-            Err(OpenError::Disk(error)) if error.is_unreadable() => {
-                tracing::warn!(bucket = bucket_id, %error, "failed to read the log during recovery; retrying, which delays startup. Check the disk");
-                io.sleep(START_READ_PAUSE).await;
+    settings: &'a RecoverySettings,
+) -> Fut<'a, Result<Recovered, OpenError>> {
+    // The future is boxed, so that other crates do not compile it again.
+    Box::pin(async move {
+        for _ in 1..START_READ_ATTEMPTS {
+            match recover_once(io, bucket_id, settings, Unreadable::Fails).await {
+                Err(OpenError::Disk(error)) if error.is_unreadable() => {
+                    tracing::warn!(bucket = bucket_id, %error, "failed to read the log during recovery; retrying, which delays startup. Check the disk");
+                    io.sleep(START_READ_PAUSE).await;
+                }
+                outcome => return outcome,
             }
-            outcome => return outcome,
         }
-    }
-    recover_once(io, bucket_id, settings, Unreadable::IsDamage).await
+        recover_once(io, bucket_id, settings, Unreadable::IsDamage).await
+    })
 }
 
 async fn recover_once(

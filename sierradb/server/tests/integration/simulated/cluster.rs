@@ -126,7 +126,7 @@ async fn start(net: &Arc<SharedNet>, index: u64) -> SimServer {
     config.cluster.as_mut().unwrap().transport = Transport::Tcp;
     let host = SimHost::new(1, SimConfig { host: index, ..SimConfig::default() });
     let io = host.boot().with_net(Arc::<SharedNet>::clone(net));
-    let server = Box::pin(Server::start(io.clone(), config)).await.unwrap();
+    let server = Server::start(io.clone(), config).await.unwrap();
     SimServer { host, io, server }
 }
 

@@ -167,7 +167,7 @@ impl Sandbox {
         clock: Arc<ManualClock>,
     ) -> Result<Result<Server, String>, Violation> {
         let io = self.io.clone().with_clock(clock.clone());
-        let started = clock.drive(Box::pin(Server::start(io, self.setup.config(sources)?))).await;
+        let started = clock.drive(Server::start(io, self.setup.config(sources)?)).await;
         let started = started.ok_or_else(|| violation("sandbox/start", "the startup hangs"))?;
         Ok(started.map_err(|error| error.to_string()))
     }
