@@ -2,6 +2,7 @@
 //! until the restore is complete.
 
 use std::path::Path;
+use std::sync::atomic::Ordering;
 
 use sierradb_io::{Fut, Io, mutant};
 use sierradb_protocol::{KeyRule, PartitionId};
@@ -23,7 +24,7 @@ use crate::base::error::OpenError;
 use crate::base::features::{Feature, Features};
 use crate::base::limits::{RESTORE_REPORT_INTERVAL, RESTORE_SEALS};
 use crate::base::options::{DatabaseOptions, Preallocate};
-use crate::base::stats::BucketStats;
+use crate::bucket::running::Bucket;
 use crate::directory::data_dir::bucket_dir;
 use crate::directory::log_ends::files_of;
 use crate::directory::manifest::{MANIFEST_NAME, Manifest};
@@ -407,10 +408,16 @@ async fn open_indexed(
 ) -> Result<Database, OpenError> {
     let opened = async {
         let database = open(io, dir, sizes).await?;
-        // Startup leaves the newest full segments to be sealed in the background.
-        let is_at_work = |it: &BucketStats| it.refusing.is_none() && it.segments > it.sealed + 1;
+        // Startup leaves the newest full segments to be sealed in the background. If that fails, as on a full disk, the
+        // server seals them later.
+        let is_at_work = |bucket: &Bucket| {
+            let stats = database.store.bucket_stats(bucket);
+            stats.refusing.is_none()
+                && stats.segments > stats.sealed + 1
+                && !bucket.has_failed_to_seal.load(Ordering::Relaxed)
+        };
         let sealed = async {
-            while database.stats().buckets.iter().any(is_at_work) {
+            while database.store.buckets().iter().any(|it| is_at_work(it)) {
                 io.sleep(RESTORE_SEALS.0).await;
             }
         };

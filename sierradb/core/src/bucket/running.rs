@@ -60,6 +60,8 @@ pub(crate) struct Bucket {
     pub(crate) maintain_wake: Arc<Notify>,
     /// Notified when a segment is sealed.
     pub(crate) sealed: Notify,
+    /// Whether sealing a segment has failed since the bucket was opened.
+    pub(crate) has_failed_to_seal: AtomicBool,
     /// Cancelled when the bucket closes. The writer then exits once no appends are in flight.
     pub(crate) closing: Shutdown,
     /// Whether the store that owns this bucket has been dropped.
@@ -180,6 +182,7 @@ impl Bucket {
             reader_wake: Notify::new(),
             maintain_wake,
             sealed: Notify::new(),
+            has_failed_to_seal: AtomicBool::new(false),
             closing: Shutdown::new(),
             is_dropped: AtomicBool::new(false),
             syncs: AtomicU64::new(0),

@@ -8,6 +8,7 @@
 //! problem. Its events stay readable. A failed truncation or sync is never retried; it poisons the bucket.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use sierradb_io::{Io, Mono, Shutdown, site};
 use tokio::sync::Notify;
@@ -246,6 +247,7 @@ impl Kept {
     /// Handles a failed seal. Schedules a retry with backoff, or stops the bucket's appends if the error is permanent
     /// or has occurred too often.
     fn failed(&mut self, io: &Io, error: &SealError) {
+        self.open.bucket.has_failed_to_seal.store(true, Ordering::Relaxed);
         if let SealError::Cut(_) = error {
             io.mark(site!("segment.seal_sync_failed"));
             self.open.bucket.poison(&error.to_string());

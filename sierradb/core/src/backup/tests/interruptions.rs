@@ -137,3 +137,19 @@ fn a_restore_does_not_mistake_a_used_database_for_an_interrupted_restore() {
         assert_eq!(open(&io, "/new").await.unwrap().count_events(0).unwrap(), 21);
     });
 }
+
+#[test]
+fn a_restore_does_not_wait_for_an_index_that_does_not_fit_on_the_disk() {
+    run(1, |host| async move {
+        let (io, database, [first, _]) = mirrored(&host).await;
+        database.close().await;
+        for after in 0..100 {
+            let target = Target::Suffix(".idx.tmp".to_owned());
+            host.inject(Fault::On { op: DiskOp::Write, target, after, fault: OpFault::NoSpace });
+        }
+        let restoring = Box::pin(restored(&io, "/new", Some(first.time_ms)));
+        let ended = io.timeout(Duration::from_secs(10), restoring).await;
+        assert_eq!(ended.map(Result::unwrap), Some(8));
+        assert!(!host.faults_struck().is_empty());
+    });
+}
