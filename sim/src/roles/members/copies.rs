@@ -12,7 +12,7 @@ use super::operator::{Operator, RETRY_MS};
 use super::{Verb, joins};
 use crate::config::Trouble;
 use crate::disks::DIR;
-use crate::lane::everything::fleet::{Halt, Machine, Standing};
+use crate::lane::everything::fleet::{Halt, Launch, Machine, Standing};
 use crate::violation::{Checked, Violation, require};
 use crate::workload::stage::{now_ms, sleep_ms};
 
@@ -83,6 +83,10 @@ pub(super) async fn start(operator: &mut Operator<'_>, node: u8, is_older: bool)
         return Ok(());
     }
     append(operator, number, 0).await?;
+    // The only seed knows no other founder's address, so its copy may never meet a peer that could reject it.
+    if copy.launch.get() == Launch::Founder(0) && fleet.has_one_seed() {
+        return run_refused(operator, spare).await;
+    }
     operator.begin_changes().await?;
     let began_ms = now_ms();
     copy.exits.take();
