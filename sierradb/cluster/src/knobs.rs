@@ -58,7 +58,8 @@ sierradb_io::knobs! {
     /// Maximum number of reads in flight to one peer. Further reads wait, so that the link has room for appends.
     OPEN_READS_PER_PEER: usize = 512, least 16;
 
-    /// The most of those reads that are for one bucket, so that a bucket without a leader does not hold up the others.
+    /// The most of those reads that are for one bucket, so that a slow bucket does not hold up the others. All
+    /// buckets without a leader share this many further reads.
     OPEN_READS_PER_BUCKET: usize = 128, least 8;
 
     /// Number of events in the first chunk of a read that this node serves for a peer. The chunk size doubles after

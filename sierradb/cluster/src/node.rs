@@ -37,6 +37,7 @@ use crate::membership::registry::Layout;
 use crate::membership::table::{Row, Table};
 use crate::membership::trust::{Greeting, Trust};
 use crate::read::demand::{Demand, DemandGuard};
+use crate::read::permits::ReadPermits;
 use crate::read::watermarks::Watched;
 use crate::repair::tasks::Repairs;
 use crate::replication::driver::Driver;
@@ -93,6 +94,7 @@ pub(crate) struct Shared {
     pub(crate) lines: Vec<Arc<AppendQueue>>,
     /// For each bucket, the readers that wait for its new events.
     pub(crate) watched: Vec<Watched>,
+    pub(crate) read_permits: ReadPermits,
     /// The clients that want local reads.
     pub(crate) local_readers: Arc<Demand>,
     /// The newest append time that a leader has reported to an ordered read.
@@ -161,6 +163,7 @@ impl Node {
             greetings: Mutex::default(),
             lines: buckets.clone().map(|_| Arc::default()).collect(),
             watched: buckets.clone().map(|_| Watched::default()).collect(),
+            read_permits: ReadPermits::default(),
             local_readers: Arc::default(),
             remote_event_ns: AtomicU64::new(0),
             is_starved: AtomicBool::new(false),

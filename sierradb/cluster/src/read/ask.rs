@@ -201,14 +201,13 @@ impl Node {
         let Err(error) = here else { return here };
         let question = Question::EventIn { bucket_id, event_id };
         let event = shared.ask(partition, question, error).await?.events.into_iter().next();
-        // The event can be from another bucket of the node that has answered.
+        // A node of an older release can answer with an event from another bucket.
         Ok(event.inspect(|it| shared.record_remote_read(it.partition_id)))
     }
 }
 
 impl Shared {
-    /// Looks up an event locally, after `catch_up`. The result may come from any bucket, but `None` is conclusive only
-    /// for `bucket_id`.
+    /// Looks up an event in the local replica of a bucket, after `catch_up`.
     async fn event_here(
         &self,
         bucket_id: u16,
@@ -217,24 +216,7 @@ impl Shared {
     ) -> Result<Option<EventRecord>, ReadError> {
         let handle = self.replicas.handle(bucket_id).ok_or(ReadError::NoLeader { bucket_id })?;
         catch_up.await?;
-        // Search only `bucket_id` if removals are enabled, because other local buckets may not have applied a removal
-        // yet. Also do so after an error, because corruption in another bucket must not fail this lookup.
-        let found = if !self.checks_removals()
-            && let Ok(found) = self.database.read_event(event_id).await
-        {
-            found
-        } else {
-            self.database.read_event_in(bucket_id, event_id).await?
-        };
-        match found {
-            // The event was found in a bucket other than `bucket_id`. Ignore it if that bucket's local replica may not
-            // serve reads.
-            Some(event)
-                if event.partition_id.get() % self.database.bucket_count() != bucket_id
-                    && !self.may_serve_locally(event.partition_id).await =>
-            {
-                Ok(None)
-            }
+        match self.database.read_event_in(bucket_id, event_id).await? {
             None if handle.retired.is_cancelled() => Err(ReadError::NoLeader { bucket_id }),
             found => Ok(found),
         }
@@ -369,8 +351,9 @@ impl Shared {
         bucket_id: u16,
         question: &Question,
     ) -> Option<ReadReply> {
-        let _permits =
-            self.io.timeout(CALL_TIMEOUT, self.calls.read_permits(node, bucket_id)).await??;
+        let has_leader = self.replicas.reachable_leader(bucket_id, |it| self.is_up(it)).is_some();
+        let permits = self.read_permits.acquire(node, bucket_id, has_leader);
+        let _permits = self.io.timeout(CALL_TIMEOUT, permits).await??;
         let asked = self.calls.ask(node, Content::Read(self.worded_for(node, question)?)).ok()?;
         match self.io.timeout(CALL_TIMEOUT, asked).await?.ok()? {
             Content::Found(reply) => Some(reply),

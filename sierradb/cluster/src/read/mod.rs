@@ -17,6 +17,7 @@ pub(crate) mod demand;
 mod filtered;
 pub(crate) mod local;
 pub(crate) mod ordered;
+pub(crate) mod permits;
 pub(crate) mod pieces;
 mod removed;
 mod same_id;

@@ -8,9 +8,8 @@ use bytes::Bytes;
 use futures_util::future::Either;
 use sierradb::Database;
 use sierradb_io::{Class, ClusterLink, Fut, Io, LinkEpoch, NodeId, SendError, TaskName, mutant};
-use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, oneshot};
+use tokio::sync::{Notify, Semaphore, oneshot};
 
-use crate::knobs::{OPEN_READS_PER_BUCKET, OPEN_READS_PER_PEER};
 use crate::limits::{CALL_TIMEOUT, WAITING_REPLIES_BYTES, WAITING_REPLY_OVERHEAD_BYTES};
 use crate::message::rpc::{Content, Envelope};
 use crate::node::Shared;
@@ -53,8 +52,6 @@ struct CallTable {
     /// The append batches in flight on this leader, as peer, bucket and arrival number.
     in_work: BTreeSet<Work>,
     last_work: u64,
-    /// The permits for reads in flight to each peer, in total and for each bucket.
-    reads: BTreeMap<(NodeId, Option<u16>), Arc<Semaphore>>,
 }
 
 type Work = (NodeId, u16, u64);
@@ -137,20 +134,6 @@ impl Calls {
 
     fn encode(&self, number: u64, content: Content) -> Bytes {
         Envelope { number, content }.encode_with_clock(self.database.order_clock_ns())
-    }
-
-    /// Waits until another read of a bucket may be sent to `peer`. The caller must apply a timeout.
-    pub(crate) async fn read_permits(
-        &self,
-        peer: NodeId,
-        bucket_id: u16,
-    ) -> Option<[OwnedSemaphorePermit; 2]> {
-        let acquire = |bucket, limit| {
-            let new = || Arc::new(Semaphore::new(limit));
-            Arc::clone(self.lock().reads.entry((peer, bucket)).or_insert_with(new)).acquire_owned()
-        };
-        let of_bucket = acquire(Some(bucket_id), OPEN_READS_PER_BUCKET.get()).await.ok()?;
-        Some([of_bucket, acquire(None, OPEN_READS_PER_PEER.get()).await.ok()?])
     }
 
     /// Sends a message that needs no reply. It is lost if the link has no room.
@@ -295,16 +278,20 @@ mod tests {
         }
     }
 
+    async fn open(io: &Io) -> Database {
+        let options = DatabaseOptions {
+            segment_size_bytes: 64 << 10,
+            min_free_bytes: 0,
+            ..DatabaseOptions::default()
+        };
+        Database::open_with(io.clone(), Path::new("/data"), options).await.unwrap()
+    }
+
     #[test]
     fn appends_and_replies_about_events_carry_the_order_clock() {
         sierradb_io::sim::run(1, |host| async move {
             let (io, link) = (host.boot(), Arc::new(SentClocks(Mutex::default())));
-            let options = DatabaseOptions {
-                segment_size_bytes: 64 << 10,
-                min_free_bytes: 0,
-                ..DatabaseOptions::default()
-            };
-            let db = Database::open_with(io.clone(), Path::new("/data"), options).await.unwrap();
+            let db = open(&io).await;
             let clock_ns = db.order_clock_ns() + 7;
             db.raise_order_clock(clock_ns);
             let calls = Calls::new(&io, link.clone(), db.clone());
@@ -316,6 +303,18 @@ mod tests {
             drop(calls.ask(id.peer, append).unwrap());
             assert_eq!(*link.0.lock().unwrap(), [clock_ns; 4]);
             db.close().await;
+        });
+    }
+
+    #[test]
+    fn a_reply_is_dropped_and_counted_if_waiting_replies_have_used_up_their_memory() {
+        sierradb_io::sim::run(1, |host| async move {
+            let io = host.boot();
+            let calls = Calls::new(&io, Arc::new(SentClocks(Mutex::default())), open(&io).await);
+            let reply = calls.encode(1, Content::Coordinated(Some(vec![0; 1 << 20].into())));
+            (0..WAITING_REPLIES_BYTES >> 20)
+                .for_each(|_| calls.send_later(NodeId(2), reply.clone()));
+            assert_eq!(calls.dropped_replies(), 1);
         });
     }
 }
