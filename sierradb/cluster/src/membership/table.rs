@@ -455,7 +455,16 @@ pub(crate) mod tests {
         assert!(awaits("aabbcc", 2));
         assert!(!awaits("aabbcc", 1));
         assert!(!awaits("aabbcd", 2));
+        assert!(!awaits("abbacc", 3), "another zone is lost");
         assert!(!table(6, 3).awaits_zone(NodeId(1), |_| false));
+    }
+
+    #[test]
+    fn a_removed_node_loses_its_zone() {
+        let table = table(4, 3).with_zones(Some(zones("abcd")));
+        let table = amend(&table, Amendment::Set { node: 4, state: Leaving });
+        let table = amend(&table, Amendment::Advance { node: 4, from: Leaving, to: None });
+        assert_eq!(table.zones, Some(zones("abc")));
     }
 
     #[test]

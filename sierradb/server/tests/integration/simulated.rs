@@ -3,6 +3,9 @@
 mod cluster;
 mod groups;
 mod lagging;
+mod net;
+mod nodes;
+mod placement;
 mod remote_reads;
 mod routing;
 mod users;

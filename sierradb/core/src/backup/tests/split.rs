@@ -236,3 +236,20 @@ fn only_the_same_count_and_snapshot_finish_a_committed_split() {
         assert!(refusal(&io, 4, newest).await.contains("is not empty"));
     });
 }
+
+#[test]
+fn only_a_placeholder_may_belong_to_an_unknown_stream_of_notes() {
+    for name in [LOST_EVENT_NAME, "invented"] {
+        run(6, |host| async move {
+            let io = host.boot();
+            let database = filled(&io, 1).await;
+            let mut note =
+                note::new(&io, (0, NoteStream::Ticks), (name, Bytes::new()), ExpectedVersion::Any);
+            note.events[0].stream_id = StreamId::new("other").unwrap();
+            database.append_events(note).await.unwrap();
+            run_into(&io, &database, "/mirror").await.unwrap();
+            let restored = split(&io, "/new", 4, RestoreOptions::default()).await;
+            assert_eq!(restored.is_ok(), name == LOST_EVENT_NAME, "{restored:?}");
+        });
+    }
+}

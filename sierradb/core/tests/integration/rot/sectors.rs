@@ -97,11 +97,14 @@ fn startup_retries_transient_read_errors() {
 fn startup_pauses_before_it_retries_a_failed_read() {
     run(11, |host| async move {
         close(&host, open(&host).await.1).await;
-        let target = Target::Suffix("state".into());
-        host.inject(Fault::On { op: DiskOp::Read, target, after: 0, fault: OpFault::Eio });
-        let begun = host.world_time();
-        let _opened = open(&host).await;
-        assert!(host.world_time() - begun >= sierradb::limits::START_READ_PAUSE);
+        for suffix in ["state", ".seg"] {
+            let target = Target::Suffix(suffix.into());
+            host.inject(Fault::On { op: DiskOp::Read, target, after: 0, fault: OpFault::Eio });
+            let begun = host.world_time();
+            let (_, db) = open(&host).await;
+            assert!(host.world_time() - begun >= sierradb::limits::START_READ_PAUSE, "{suffix}");
+            close(&host, db).await;
+        }
     });
 }
 

@@ -1,5 +1,6 @@
 //! Local reads, prefetching, and replies that wait for a full link.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use sierradb_protocol::Value;
@@ -7,7 +8,8 @@ use uuid::Uuid;
 
 use super::SimClient;
 use super::cluster::{Setup, SimCluster};
-use crate::resp::{Fields, items};
+use super::nodes::SimNodes;
+use crate::resp::{Fields, items, text};
 
 const MOMENT: Duration = Duration::from_millis(100);
 
@@ -91,8 +93,7 @@ fn a_subscriber_gets_an_event_that_arrives_after_its_stream_was_prefetched() {
         let [zero, one] = [0, 1].map(key);
         let streams =
             format!("a PARTITION_KEY {zero} b PARTITION_KEY {zero} c PARTITION_KEY {one}");
-        let id =
-            crate::resp::text(&other.succeed(&format!("ESUB {streams} FROM 0 WINDOW 3")).await);
+        let id = text(&other.succeed(&format!("ESUB {streams} FROM 0 WINDOW 3")).await);
         cluster.sleep(MOMENT).await;
         append(&mut leader, "c", 1).await;
         cluster.sleep(MOMENT).await;
@@ -120,4 +121,126 @@ fn a_reply_waits_for_a_full_link_and_is_dropped_only_after_its_timeout() {
             assert_eq!(leader.counter("stats", "total_dropped_replies").await > 0, is_dropped);
         });
     }
+}
+
+#[test]
+fn a_lookup_in_all_buckets_transfers_the_event_once() {
+    SimNodes::run(&["bucket.count = 8\nreplication.factor = 1"; 2], async |nodes| {
+        let (holder, id) = (nodes.holders(0).await[0], key(7));
+        nodes
+            .call(
+                holder,
+                &format!("EAPPEND s E PARTITION_KEY {} EVENT_ID {id} PAYLOAD unique", key(0)),
+            )
+            .await;
+        assert_eq!(nodes.call(1 - holder, &format!("EGET {id}")).await.string("payload"), "unique");
+        assert_eq!(nodes.net.times_sent("unique"), 1);
+    });
+}
+
+#[test]
+fn subscribers_and_local_reads_cause_messages_only_while_their_client_is_connected() {
+    for (factor, request) in [(1, "EPSUB *"), (3, "READONLY")] {
+        let settings = format!("bucket.count = 1\nreplication.factor = {factor}");
+        SimNodes::run(&[&settings; 3], async |nodes| {
+            let messages = async || {
+                nodes.sleep_ms(3_000).await;
+                nodes.net.messages.store(0, Ordering::Relaxed);
+                nodes.sleep_ms(20_000).await;
+                nodes.net.messages.load(Ordering::Relaxed)
+            };
+            let before = messages().await;
+            let mut client = nodes.connect((nodes.holders(0).await[0] + 1) % 3).await;
+            client.succeed("HELLO 3").await;
+            client.succeed(request).await;
+            let during = messages().await;
+            drop(client);
+            let after = messages().await;
+            assert!(during > before.max(after) + 20, "{request}: {before}, {during}, {after}");
+        });
+    }
+}
+
+#[test]
+fn a_subscriber_learns_at_once_that_it_starts_beyond_the_end_of_a_remote_partition() {
+    SimCluster::run(Setup::OneReplica, async |cluster, mut leader, mut other| {
+        other.succeed("HELLO 3").await;
+        other.succeed("EPSUB * FROM MAP 0=5 1=0 PUSH event").await;
+        let frame = cluster.leader.io.timeout(MOMENT, other.reply()).await.unwrap();
+        assert_eq!(text(&items(&frame)[0]), "ahead");
+        append(&mut leader, "s", 1).await;
+        assert_eq!(text(&items(&other.reply().await)[0]), "event");
+        assert_eq!(cluster.leader.io.timeout(MOMENT, other.reply()).await, None);
+    });
+}
+
+#[test]
+fn a_page_counts_only_the_trimmed_events_in_its_part_of_a_prefetched_batch() {
+    SimCluster::run(Setup::OneReplica, async |_, mut leader, mut other| {
+        for (stream, partition) in [("a", 0), ("b", 1)] {
+            for suffix in ["", "", "", "-trimmed", ""] {
+                append(&mut leader, &format!("{stream}{suffix}"), partition).await;
+            }
+            leader
+                .succeed(&format!(
+                    "ETRIM {stream}-trimmed BEFORE 1 PARTITION_KEY {}",
+                    key(partition)
+                ))
+                .await;
+        }
+        for limit in (1..=8)
+            .map(|it| format!("COUNT {it}"))
+            .chain((1..1_300).step_by(100).map(|it| format!("COUNT 5000 BYTES {it}")))
+        {
+            let request = format!("EREAD PARTITIONS * FROM 0 {limit}");
+            assert_eq!(other.succeed(&request).await, leader.succeed(&request).await, "{request}");
+        }
+    });
+}
+
+#[test]
+fn a_prefetched_event_is_transferred_once() {
+    SimCluster::run(Setup::OneReplica, async |cluster, mut leader, mut other| {
+        for stream in ["a", "b", "c", "d", "d"] {
+            leader.succeed(&format!("EAPPEND {stream} E PAYLOAD content")).await;
+        }
+        let page = other.succeed("EREAD STREAMS a b c d FROM 0 COUNT 100").await;
+        assert_eq!((page.list("events").len(), cluster.times_sent("content")), (5, 5));
+    });
+}
+
+#[test]
+fn a_subscriber_requests_later_streams_before_the_first_one_has_arrived() {
+    SimCluster::run(Setup::OneReplica, async |cluster, mut leader, mut other| {
+        for stream in ["first", "second", "third"] {
+            leader.succeed(&format!("EAPPEND {stream} E")).await;
+        }
+        other.succeed("EREAD PARTITIONS * FROM LATEST").await;
+        other.raw("HELLO 3\r\nESUB first second third FROM 0\r\n").await;
+        cluster.fill_links(MOMENT).await;
+        assert_eq!(["first", "second", "third"].map(|it| cluster.times_sent(it)), [1; 3]);
+    });
+}
+
+#[test]
+fn a_subscriber_learns_that_it_starts_beyond_the_end_of_a_bucket_that_has_moved_here() {
+    SimNodes::run(&["bucket.count = 1\nreplication.factor = 1"; 2], async |nodes| {
+        let holder = nodes.holders(0).await[0];
+        nodes.call(0, &format!("ECLUSTER DRAIN {holder}")).await;
+        nodes.sleep_ms(10_000).await;
+        let mut client = nodes.connect(1 - holder).await;
+        client.succeed("HELLO 3").await;
+        client.succeed("EPSUB 0 FROM 5 PUSH event").await;
+        let frame = nodes.io.timeout(MOMENT, client.reply()).await.unwrap();
+        assert_eq!(text(&items(&frame)[0]), "ahead");
+    });
+}
+
+#[test]
+fn a_group_read_does_not_wait_for_a_frozen_node_that_leads_nothing() {
+    SimCluster::run(Setup::Replicated, async |cluster, mut leader, _| {
+        leader.succeed("EGROUP CREATE g FROM 0").await;
+        cluster.follower.host.pause();
+        cluster.leader.within(100, leader.succeed("EGROUP READ g w")).await;
+    });
 }

@@ -348,6 +348,8 @@ fn a_corrupt_log_tail_ends_a_partition_subscription_with_an_error_frame() {
         assert_eq!(text(&end[0]), "error", "{from}: {end:?}");
         assert!(text(&end[3]).starts_with("READERR read error: "), "{from}: {}", text(&end[3]));
     }
+    server.resp3().fails(&format!("EREAD PARTITIONS {partition} FROM 2"), "READERR");
+    server.resp3().fails("EREAD KEY s REV", "READERR");
     // `EPSUB * FROM LATEST` does not need the corrupt events, so it succeeds and delivers new events from healthy
     // buckets.
     let mut client = server.resp3();

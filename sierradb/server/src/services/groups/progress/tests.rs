@@ -132,3 +132,8 @@ fn a_split_refuses_a_wrong_number_of_cursors_and_passes_on_a_loss() {
     let lost: Vec<_> = split(&log.notes).unwrap().iter().map(|it| replay(it).1).collect();
     assert_eq!(lost, [true, true]);
 }
+
+#[test]
+fn a_note_takes_at_most_a_quarter_of_a_transaction() {
+    assert_eq!([64 << 10, 64 << 20].map(note_bytes), [16 << 10, 256 << 10]);
+}
