@@ -83,8 +83,10 @@ pub(super) async fn start(operator: &mut Operator<'_>, node: u8, is_older: bool)
         return Ok(());
     }
     append(operator, number, 0).await?;
-    // The only seed knows no other founder's address, so its copy may never meet a peer that could reject it.
-    if copy.launch.get() == Launch::Founder(0) && fleet.has_one_seed() {
+    // The only seed knows the addresses of joined nodes only. Without one, its copy meets no peer that could reject it.
+    let has_joined = |it: &usize| matches!(fleet.machine(*it).launch.get(), Launch::Join(_));
+    let knows_peer = fleet.with_standing(Standing::Member).iter().any(has_joined);
+    if copy.launch.get() == Launch::Founder(0) && fleet.has_one_seed() && !knows_peer {
         return run_refused(operator, spare).await;
     }
     operator.begin_changes().await?;
