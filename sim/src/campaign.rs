@@ -269,15 +269,9 @@ pub fn run(campaign: &Campaign, done: &(dyn Fn() -> bool + Sync)) -> Summary {
             }
             let outcome = run_checked(seed, campaign);
             let mut summary = summary.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
-            summary.seeds += 1;
-            match outcome.result {
-                Ok(tally) => summary.add(&tally),
-                Err(violation) => {
-                    summary.failures.push(Failure { seed, violation, trace: outcome.trace });
-                    if campaign.until == Until::FirstFailure {
-                        is_over.store(true, Ordering::Relaxed);
-                    }
-                }
+            summary.record(seed, outcome);
+            if campaign.until == Until::FirstFailure && !summary.failures.is_empty() {
+                is_over.store(true, Ordering::Relaxed);
             }
             if !done() {
                 is_over.store(true, Ordering::Relaxed);
@@ -291,6 +285,15 @@ pub fn run(campaign: &Campaign, done: &(dyn Fn() -> bool + Sync)) -> Summary {
 }
 
 impl Summary {
+    /// Adds the outcome of one seed.
+    pub fn record(&mut self, seed: u64, outcome: Outcome) {
+        self.seeds += 1;
+        match outcome.result {
+            Ok(tally) => self.add(&tally),
+            Err(violation) => self.failures.push(Failure { seed, violation, trace: outcome.trace }),
+        }
+    }
+
     fn add(&mut self, tally: &Tally) {
         for (name, count) in &tally.counts {
             *self.counts.entry(name).or_default() += count;

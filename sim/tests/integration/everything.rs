@@ -1,11 +1,10 @@
-//! Tests the full-server simulation mode (`everything`) itself: its faults take effect, its runs are deterministic, and
+//! Tests the full-server simulation mode (`everything`) itself: its faults take effect, it notices nondeterminism, and
 //! its repro files replay.
 
 use std::cell::Cell;
 use std::path::Path;
 
 use sierradb_io::sim::search_size;
-use sim::campaign::{Campaign, Lane};
 use sim::files;
 use sim::lane::everything::{self, Options};
 use sim::lane::replica::{self, ReplicaSpec, Seat};
@@ -64,17 +63,6 @@ fn every_fault_recipe_injects_its_fault_and_the_server_passes_all_checks() {
         if seeds == SEEDS {
             assert!(found >= least, "{name}: {kind} only {found} times in {SEEDS} runs");
         }
-    }
-}
-
-#[test]
-fn simulation_of_a_seed_gives_the_same_result_regardless_of_earlier_simulations() {
-    let seeds = search_size(2, 10);
-    let campaign = Campaign::of(Lane::Everything, 0, seeds);
-    let fresh: Vec<_> = (0..seeds).map(|seed| (seed, campaign.run_seed(seed))).collect();
-    (100..search_size(101, 103)).for_each(|seed| drop(campaign.run_seed(seed)));
-    for (seed, first) in fresh.iter().rev() {
-        assert_eq!(campaign.run_seed(*seed), *first, "seed {seed}");
     }
 }
 

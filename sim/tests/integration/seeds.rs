@@ -2,15 +2,20 @@
 //!
 //! `SIM_SEED=0x51f3` runs one seed, and `SIM_SEED=random` a random one, which is printed on failure. `SIM_SEEDS=500`
 //! sets the number of seeds. Other values are an error.
-#![expect(clippy::disallowed_methods, reason = "the two variables choose seeds, nothing else")]
+#![expect(
+    clippy::disallowed_methods,
+    reason = "the variables only choose seeds, and threads share no run"
+)]
+
+use std::ops::Range;
 
 use sierradb_io::sim::search_size;
-use sim::campaign::{Campaign, Lane, Summary, repro_line, run};
+use sim::campaign::{Campaign, Lane, Outcome, Summary, repro_line, run};
 use sim::cli::parse_seed;
 use sim::roles::table::{self, Entry};
 
-/// The number of seeds for the embedded-store simulation (`Lane::Disk`) in the long test mode. The short mode runs a
-/// fiftieth as many, and at least one. `cargo ci sim` runs more seeds, in a release build.
+/// The number of seeds for the embedded-store simulation (`Lane::Disk`) in the long test mode. The short mode runs
+/// three seeds of each lane. `cargo ci sim` runs more seeds, in a release build.
 const SEEDS: u64 = 100;
 const EVERYTHING_SEEDS: u64 = 50;
 /// The number of seeds for the replication simulation, which is slower than the disk simulation and so gets fewer.
@@ -77,7 +82,7 @@ fn seeds(long: u64) -> (u64, u64) {
     }
     let count =
         std::env::var("SIM_SEEDS").map(|count| parse_seed(&count).expect("SIM_SEEDS is a number"));
-    (0, count.unwrap_or(search_size(long.div_ceil(50), long)))
+    (0, count.unwrap_or(search_size(3, long)))
 }
 
 /// Returns a random seed from the operating system's entropy source.
@@ -92,12 +97,32 @@ fn failures(campaign: &Campaign, summary: &Summary) -> Vec<String> {
     summary.failures.iter().map(|it| format!("{}\n{}", it.violation, line(it))).collect()
 }
 
+/// Runs the seeds forwards and then backwards, and asserts that no outcome depends on the simulations before it.
+fn run_in_both_orders(campaign: &Campaign, seeds: Range<u64>) -> Vec<(u64, Outcome)> {
+    let outcomes = Vec::from_iter(seeds.map(|seed| (seed, campaign.run_seed(seed))));
+    for (seed, first) in outcomes.iter().rev() {
+        assert_eq!(campaign.run_seed(*seed), *first, "seed {seed:#x} is not deterministic");
+    }
+    outcomes
+}
+
 /// Runs the simulation mode `lane` over a range of seeds, and asserts that no guarantee is violated. Returns the
 /// summary only if at least `long` seeds have run.
 fn search(lane: Lane, long: u64) -> Option<Summary> {
     let (first_seed, next_seed) = seeds(long);
     let campaign = Campaign::of(lane, first_seed, next_seed);
-    let summary = run(&campaign, &|| true);
+    let mut summary = Summary::default();
+    std::thread::scope(|scope| {
+        let (campaign, middle) = (&campaign, first_seed.midpoint(next_seed));
+        let halves = [first_seed..middle, middle..next_seed];
+        for thread in halves.map(|seeds| scope.spawn(move || run_in_both_orders(campaign, seeds))) {
+            thread
+                .join()
+                .expect("a thread has failed")
+                .into_iter()
+                .for_each(|(seed, it)| summary.record(seed, it));
+        }
+    });
     let lines = failures(&campaign, &summary);
     assert!(lines.is_empty(), "{}", lines.join("\n"));
     (next_seed - first_seed >= long).then_some(summary)
