@@ -416,11 +416,14 @@ pub fn unmask(body: &mut [u8], mask: u8) {
     if !(1..=7).contains(&mask) {
         return;
     }
-    for (at, byte) in body.iter_mut().enumerate() {
-        let phase = u32::try_from(at % 8).unwrap_or_default();
-        let pattern = (0x9d * u32::from(mask) + 0x35 * phase + 1) & 0xff;
-        *byte ^= u8::try_from(pattern).unwrap_or_default() | 1;
+    let pattern = [0, 1, 2, 3, 4, 5, 6, 7].map(|phase: u8| {
+        mask.wrapping_mul(0x9d).wrapping_add(phase.wrapping_mul(0x35)).wrapping_add(1) | 1
+    });
+    let (words, rest) = body.as_chunks_mut::<8>();
+    for word in words {
+        *word = (u64::from_ne_bytes(*word) ^ u64::from_ne_bytes(pattern)).to_ne_bytes();
     }
+    rest.iter_mut().zip(pattern).for_each(|(byte, pattern)| *byte ^= pattern);
 }
 
 /// Returns the bytes in `range`, or `None` if it is out of bounds.

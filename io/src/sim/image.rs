@@ -80,7 +80,7 @@ impl Image {
                     to.copy_from_slice(data);
                 }
             }
-            None if data.iter().all(|byte| *byte == 0) => {}
+            None if [0; PAGE].starts_with(data) => {}
             None => {
                 let mut page = [0; PAGE];
                 if let Some(to) = page.get_mut(within..within + data.len()) {

@@ -225,44 +225,54 @@ fn split(line: &str) -> Vec<String> {
 
 /// Reads one reply or push frame. A connection that ends in the middle of it is an error; invalid RESP is a panic.
 pub(crate) fn read_value(reader: &mut impl BufRead) -> std::io::Result<Value> {
-    let mut line = String::new();
-    reader.read_line(&mut line)?;
-    if !line.ends_with('\n') {
-        return Err(ErrorKind::UnexpectedEof.into());
-    }
-    let line = line.strip_suffix("\r\n").expect("a line ends with CR LF");
-    let (kind, rest) = line.split_at(1);
-    let number = || rest.parse::<i64>().expect("a number");
+    read_with(reader, &mut Vec::new())
+}
+
+/// Tests are not optimised and read millions of values, so this reuses `line` and matches on bytes.
+fn read_with(reader: &mut impl BufRead, line: &mut Vec<u8>) -> std::io::Result<Value> {
+    line.clear();
+    reader.read_until(b'\n', line)?;
+    let (kind, rest) = match line.as_slice() {
+        [kind, rest @ .., b'\r', b'\n'] => (*kind, str::from_utf8(rest).expect("a line is UTF-8")),
+        [.., b'\n'] => panic!("a line must end with CR LF: {}", line.escape_ascii()),
+        _ => return Err(ErrorKind::UnexpectedEof.into()),
+    };
+    let len = || rest.parse::<usize>().expect("a length");
     Ok(match kind {
-        "+" => Value::Simple(rest.to_owned()),
-        "-" => {
+        b'+' => Value::Simple(rest.to_owned()),
+        b'-' => {
             let (code, text) = rest.split_once(' ').expect("an error has a code and a text");
             let code = ErrorCode::from_word(code).expect("a code of the list");
             Value::Error { code, text: text.to_owned() }
         }
-        ":" => Value::Integer(number()),
-        "#" => Value::Boolean(rest == "t"),
-        "_" => Value::Null,
-        "$" if rest == "-1" => Value::Null,
-        "$" => {
-            let mut bytes = vec![0; usize::try_from(number()).unwrap() + 2];
-            reader.read_exact(&mut bytes)?;
-            assert!(bytes.ends_with(b"\r\n"));
-            bytes.truncate(bytes.len() - 2);
-            Value::Bulk(bytes.into())
+        b':' => Value::Integer(rest.parse().expect("a number")),
+        b'#' => Value::Boolean(rest == "t"),
+        b'_' => Value::Null,
+        b'$' if matches!(rest.as_bytes(), b"-1") => Value::Null,
+        b'$' => {
+            let mut framed = vec![0; len() + 2];
+            reader.read_exact(&mut framed)?;
+            let [bytes @ .., b'\r', b'\n'] = framed.as_slice() else {
+                panic!("a string lacks CR LF")
+            };
+            Value::Bulk(bytes::Bytes::copy_from_slice(bytes))
         }
-        "*" => Value::Array(read_values(reader, number())?),
-        ">" => Value::Push(read_values(reader, number())?),
-        "%" => {
-            let entries = (0..number()).map(|_| Ok((read_value(reader)?, read_value(reader)?)));
-            Value::Map(entries.collect::<std::io::Result<_>>()?)
+        b'*' | b'>' => {
+            let mut items = Vec::new();
+            for _ in 0..len() {
+                items.push(read_with(reader, line)?);
+            }
+            if kind == b'*' { Value::Array(items) } else { Value::Push(items) }
         }
-        other => panic!("unknown type {other:?} in {line:?}"),
+        b'%' => {
+            let mut entries = Vec::new();
+            for _ in 0..len() {
+                entries.push((read_with(reader, line)?, read_with(reader, line)?));
+            }
+            Value::Map(entries)
+        }
+        _ => panic!("unknown type in {}", line.escape_ascii()),
     })
-}
-
-fn read_values(reader: &mut impl BufRead, count: i64) -> std::io::Result<Vec<Value>> {
-    (0..count).map(|_| read_value(reader)).collect()
 }
 
 /// Returns the value of `key` in a RESP3 map or in a flat RESP2 array of keys and values.

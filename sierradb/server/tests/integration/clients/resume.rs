@@ -43,7 +43,7 @@ async fn repeated_server_kills_neither_lose_nor_duplicate_events() {
     for _ in 0..search_size(20, KILLS) {
         let before = appended.load(Ordering::Relaxed);
         while appended.load(Ordering::Relaxed) < before + 5 {
-            tokio::task::yield_now().await;
+            tokio::time::sleep(std::time::Duration::from_millis(1)).await;
         }
         server = tokio::task::spawn_blocking(|| server.kill_and_restart()).await.unwrap();
     }

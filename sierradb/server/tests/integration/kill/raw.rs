@@ -59,7 +59,8 @@ impl Reply {
 
     pub(crate) fn get(&self, key: &str) -> &Reply {
         let Self::Map(entries) = self else { panic!("{self:?} is no map") };
-        let found = entries.iter().find(|(name, _)| *name == Reply::Text(key.into()));
+        let found =
+            entries.iter().find(|it| matches!(&it.0, Self::Text(name) if name == key.as_bytes()));
         &found.unwrap_or_else(|| panic!("no {key} in {self:?}")).1
     }
 
