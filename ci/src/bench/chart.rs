@@ -80,8 +80,8 @@ pub(super) fn by_nodes(real: &[Point], simulated: &[Point]) -> String {
     let all = || real.iter().chain(simulated);
     let sizes = BTreeSet::from_iter(all().map(|it| it.nodes));
     let [least, most] = [sizes.first(), sizes.last()].map(|it| f64::from(*it.unwrap_or(&1)).ln());
-    let mut svg = dot(18.0, 47.0) + &text(28.0, 40.0, "real processes (value above the point)");
-    svg += &(ring(298.0, 47.0) + &text(308.0, 40.0, "simulated (value below the point)"));
+    let mut svg = dot(18.0, 47.0) + &text(28.0, 40.0, "real processes (value below the point)");
+    svg += &(ring(298.0, 47.0) + &text(308.0, 40.0, "simulated (value above the point)"));
     let mut bottom = TOP;
     for (nth, name) in (0..).zip(BTreeSet::from_iter(real.iter().map(|it| &it.name))) {
         let (left, top) = (30.0 + f64::from(nth % 3) * 280.0, TOP + f64::from(nth / 3) * 170.0);
@@ -103,7 +103,7 @@ pub(super) fn by_nodes(real: &[Point], simulated: &[Point]) -> String {
             svg += &format!(
                 "<g fill=\"{SIMULATED}\">{}{}</g>\n",
                 ring(x, y),
-                text(x, y + 6.0, &label(point))
+                text(x, y - 20.0, &label(point))
             );
         }
         svg += &format!(
@@ -114,7 +114,7 @@ pub(super) fn by_nodes(real: &[Point], simulated: &[Point]) -> String {
             svg += &format!(
                 "<g fill=\"{BETTER}\">{}{}</g>\n",
                 dot(x, y),
-                text(x, y - 20.0, &label(point))
+                text(x, y + 6.0, &label(point))
             );
         }
         svg += "</g>\n";
