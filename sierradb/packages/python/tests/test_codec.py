@@ -57,6 +57,13 @@ class CodecTest(StoreTestCase):
                 self.assertEqual(self.store.load(model, "a").state, state)
         self.assertEqual(list(self.store.read("snapshot-a")), [])
 
+    def test_the_warning_for_a_state_of_another_type_asks_for_an_annotation(self) -> None:
+        self.store.append("a", [Paid(1)] * 100)
+        model = Model[str | None](lambda: None, lambda _state, _event: "ada", snapshot="1")
+        with self.assertLogs("sierradb", "WARNING") as logs:
+            self.assertEqual(self.store.load(model, "a").state, "ada")
+        self.assertIn("annotate evolve", logs.output[0])
+
     def test_data_that_could_not_be_loaded_is_not_stored(self) -> None:
         for event in (Paid(1.5), {}, None, [], NewEvent(Paid(1), metadata={"a": object()})):
             with self.subTest(event), self.assertRaises(Invalid):

@@ -59,8 +59,13 @@ class Codec:
     def encode_state(self, state_type: Any, state: Any) -> bytes:
         """Returns the payload of a snapshot."""
         payload = msgspec.json.encode(state)
-        if not _is_same(state, msgspec.json.decode(payload, type=state_type)):
-            raise Invalid("JSON changes the state: annotate evolve with its exact return type")
+        advice = "annotate evolve with its exact return type"
+        try:
+            decoded = msgspec.json.decode(payload, type=state_type)
+        except msgspec.ValidationError as error:
+            raise Invalid(f"the state has an unexpected type ({error}): {advice}") from error
+        if not _is_same(state, decoded):
+            raise Invalid(f"JSON changes the state: {advice}")
         return payload
 
     def decode_state(self, state_type: Any, payload: bytes) -> Any:
