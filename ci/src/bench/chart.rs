@@ -80,8 +80,8 @@ pub(super) fn by_nodes(real: &[Point], simulated: &[Point]) -> String {
     let all = || real.iter().chain(simulated);
     let sizes = BTreeSet::from_iter(all().map(|it| it.nodes));
     let [least, most] = [sizes.first(), sizes.last()].map(|it| f64::from(*it.unwrap_or(&1)).ln());
-    let mut svg = dot(18.0, 47.0) + &text(28.0, 40.0, "real processes (value below the point)");
-    svg += &(ring(298.0, 47.0) + &text(308.0, 40.0, "simulated (value above the point)"));
+    let mut svg = dot(18.0, 47.0) + &text(28.0, 40.0, "real processes");
+    svg += &(ring(298.0, 47.0) + &text(308.0, 40.0, "simulated"));
     let mut bottom = TOP;
     for (nth, name) in (0..).zip(BTreeSet::from_iter(real.iter().map(|it| &it.name))) {
         let (left, top) = (30.0 + f64::from(nth % 3) * 280.0, TOP + f64::from(nth / 3) * 170.0);
@@ -91,6 +91,13 @@ pub(super) fn by_nodes(real: &[Point], simulated: &[Point]) -> String {
         let x =
             |nodes| left + (f64::from(nodes).ln() - least) / (most - least).max(1e-9) * PLOT_WIDTH;
         let place = |it: &Point| (x(it.nodes), bottom - it.value / highest * PLOT_HEIGHT);
+        // Of two points, the higher one has its label above it, so that the labels never overlap.
+        let label_offsets = |nodes| {
+            let [dot, ring] = [real, simulated].map(|points| {
+                points.iter().filter(is_shown).find(|it| it.nodes == nodes).map(|it| it.value)
+            });
+            if dot > ring { (-20.0, 6.0) } else { (6.0, -20.0) }
+        };
         let label = |it: &Point| ((it.value * 10.0).round() / 10.0).to_string();
         svg += &format!("<g font-weight=\"bold\">{}</g>\n", text(left - 18.0, top, name));
         svg += &format!("<path d=\"M{left} {bottom}h{PLOT_WIDTH}\" stroke=\"#bbbbbb\"/>\n");
@@ -103,7 +110,7 @@ pub(super) fn by_nodes(real: &[Point], simulated: &[Point]) -> String {
             svg += &format!(
                 "<g fill=\"{SIMULATED}\">{}{}</g>\n",
                 ring(x, y),
-                text(x, y - 20.0, &label(point))
+                text(x, y + label_offsets(point.nodes).1, &label(point))
             );
         }
         svg += &format!(
@@ -114,7 +121,7 @@ pub(super) fn by_nodes(real: &[Point], simulated: &[Point]) -> String {
             svg += &format!(
                 "<g fill=\"{BETTER}\">{}{}</g>\n",
                 dot(x, y),
-                text(x, y + 6.0, &label(point))
+                text(x, y + label_offsets(point.nodes).0, &label(point))
             );
         }
         svg += "</g>\n";
