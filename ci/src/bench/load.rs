@@ -1,5 +1,6 @@
 //! The load generator: one thread, many connections, each with one batch of requests in flight.
 
+use super::grpc::{Calls, Method};
 use super::histogram::Histogram;
 use super::replies::Replies;
 use crate::error::Failure;
@@ -59,6 +60,12 @@ pub(crate) trait Source {
         None
     }
 
+    /// Returns the method to call if the requests are gRPC messages instead of RESP commands. Such requests allow
+    /// neither pipelines nor follow-ups.
+    fn grpc_method(&self) -> Option<Method> {
+        None
+    }
+
     /// Observes the bytes of each socket read. They need not end at a reply boundary.
     fn hear(&mut self, _bytes: &[u8]) {}
 }
@@ -73,6 +80,14 @@ pub(crate) struct Measured {
 }
 
 impl Measured {
+    /// Adds the results of a later run.
+    pub(super) fn add(&mut self, later: &Self) {
+        self.replies += later.replies;
+        self.all_replies += later.all_replies;
+        self.elapsed += later.elapsed;
+        self.latency.add(&later.latency);
+    }
+
     /// Returns the number of replies per second.
     pub(crate) fn rate(&self) -> f64 {
         let replies = u32::try_from(self.replies).map_or(f64::from(u32::MAX), f64::from);
@@ -96,7 +111,7 @@ fn drive(addresses: &[SocketAddr], load: Load, requests: &mut impl Source) -> io
     let mut events = Events::with_capacity(EVENTS_MAX);
     let mut clients = Vec::with_capacity(load.clients);
     for (index, address) in addresses.iter().cycle().take(load.clients).enumerate() {
-        let mut client = Client::connect(index, *address)?;
+        let mut client = Client::connect(index, *address, requests.grpc_method())?;
         let interest = Interest::READABLE | Interest::WRITABLE;
         poll.registry().register(&mut client.stream, Token(index), interest)?;
         clients.push(client);
@@ -173,10 +188,14 @@ impl Progress {
         if size == 0 {
             return Ok(());
         }
-        client.out.clear();
+        client.out.drain(..client.written);
         client.written = 0;
         for _ in 0..size {
-            client.out.extend_from_slice(requests.request(self.sent, client.number));
+            let request = requests.request(self.sent, client.number);
+            match &mut client.protocol {
+                Protocol::Resp(_) => client.out.extend_from_slice(request),
+                Protocol::Grpc(calls) => calls.call(request, &mut client.out),
+            }
             self.sent += 1;
         }
         (client.waiting, client.sent_at, client.has_followed_up) = (size, now, false);
@@ -208,13 +227,39 @@ impl Progress {
     }
 }
 
+/// The parser state of a connection.
+enum Protocol {
+    Resp(Replies),
+    Grpc(Calls),
+}
+
+impl Protocol {
+    /// Parses the next bytes and returns the number of replies that they complete. May add bytes to send to `out`.
+    fn feed(&mut self, bytes: &[u8], out: &mut Vec<u8>) -> io::Result<usize> {
+        match self {
+            Self::Resp(replies) => match (replies.feed(bytes), replies.first_error.take()) {
+                (complete, None) => Ok(complete),
+                (_, Some(text)) => Err(io::Error::other(format!("the server replied: {text}"))),
+            },
+            Self::Grpc(calls) => calls.feed(bytes, out),
+        }
+    }
+
+    fn take_event_count(&mut self) -> usize {
+        std::mem::take(match self {
+            Self::Resp(replies) => &mut replies.payloads,
+            Self::Grpc(calls) => &mut calls.payloads,
+        })
+    }
+}
+
 /// A connection with at most one batch in flight.
 struct Client {
     number: usize,
     stream: TcpStream,
     out: Vec<u8>,
     written: usize,
-    replies: Replies,
+    protocol: Protocol,
     waiting: usize,
     /// The number of events expected in the replies to the current batch.
     events_due: Option<usize>,
@@ -223,7 +268,7 @@ struct Client {
 }
 
 impl Client {
-    fn connect(number: usize, address: SocketAddr) -> io::Result<Self> {
+    fn connect(number: usize, address: SocketAddr, method: Option<Method>) -> io::Result<Self> {
         let stream = std::net::TcpStream::connect(address)?;
         stream.set_nodelay(true)?;
         stream.set_nonblocking(true)?;
@@ -232,7 +277,10 @@ impl Client {
             stream: TcpStream::from_std(stream),
             out: Vec::new(),
             written: 0,
-            replies: Replies::default(),
+            protocol: match method {
+                None => Protocol::Resp(Replies::default()),
+                Some(method) => Protocol::Grpc(Calls::new(method)),
+            },
             waiting: 0,
             events_due: None,
             sent_at: Instant::now(),
@@ -279,13 +327,11 @@ impl Client {
             };
             let bytes = buffer.get(..read).unwrap_or_default();
             requests.hear(bytes);
-            complete += self.replies.feed(bytes);
+            complete += self.protocol.feed(bytes, &mut self.out)?;
+            self.flush()?;
             if read < buffer.len() {
                 break; // the socket is drained, so new data raises a new event
             }
-        }
-        if let Some(text) = self.replies.first_error.take() {
-            return Err(io::Error::other(format!("the server replied: {text}")));
         }
         if complete > self.waiting {
             return Err(io::Error::new(ErrorKind::InvalidData, "more replies than requests"));
@@ -294,7 +340,7 @@ impl Client {
         if self.waiting == 0
             && let Some(due) = self.events_due.take()
         {
-            let found = std::mem::take(&mut self.replies.payloads);
+            let found = self.protocol.take_event_count();
             if found != due {
                 return Err(io::Error::other(format!("received {found} events, expected {due}")));
             }

@@ -1,4 +1,4 @@
-//! `cargo ci bench`: compares SierraDB with Redis Streams, Valkey and PostgreSQL on the same machine, in one run.
+//! `cargo ci bench`: compares SierraDB with Redis Streams, Valkey, PostgreSQL, UmaDB and etcd on the same machine.
 //!
 //! `rows` lists the workloads in groups, and each group starts and fills its own servers. The servers take turns, so a
 //! machine that gets slower halfway slows all of them. The report has the medians of the rate and of the server's CPU
@@ -17,6 +17,7 @@ mod disk;
 mod footprint;
 mod groups;
 mod grown;
+mod grpc;
 mod histogram;
 mod load;
 mod options;
@@ -25,6 +26,7 @@ mod pages;
 mod postgres;
 mod process;
 mod programs;
+mod protobuf;
 mod redis_benchmark;
 mod replays;
 mod replies;

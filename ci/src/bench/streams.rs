@@ -1,5 +1,6 @@
 //! Generates requests to numbered streams, in the same order for every benchmarked server.
 
+use super::grpc::Method;
 use super::load::{self, Load, Source, Until};
 use super::request::{Kind, Question, Template, encode};
 use super::server::Server;
@@ -30,11 +31,21 @@ pub(super) struct Requests {
     count: u64,
     order: Order,
     events: Option<usize>,
+    method: Option<Method>,
 }
 
 impl Requests {
     pub(super) fn new(kind: Kind, question: Question, count: u64, order: Order) -> Self {
-        Self { template: template(kind, question), count, order, events: None }
+        Self::from_template(template(kind, question), count, order)
+    }
+
+    pub(super) fn from_template(template: Template<NAME_LEN>, count: u64, order: Order) -> Self {
+        Self { template, count, order, events: None, method: None }
+    }
+
+    /// Sends the requests as gRPC calls of `method`.
+    pub(super) fn calling(self, method: Method) -> Self {
+        Self { method: Some(method), ..self }
     }
 
     /// Requires each reply to hold this many events.
@@ -57,6 +68,10 @@ impl Source for Requests {
             Order::Spread => sent * STRIDE,
         };
         self.template.with(&name(number % self.count))
+    }
+
+    fn grpc_method(&self) -> Option<Method> {
+        self.method
     }
 
     fn events_per_reply(&self) -> Option<usize> {
