@@ -1,9 +1,11 @@
 //! `cargo ci bench --cluster`: compares a fully replicated three-node cluster with a single node. All nodes share this
 //! machine's cores and disk, so the cluster is slower here than it would be on three machines.
+//! `cluster_peers` has the comparisons with other clusters.
 
+use super::cluster_peers;
 use super::load::{self, Load, Measured, Until};
 use super::process::{Process, rest};
-use super::report::{machine, micros};
+use super::report::{self, machine, micros};
 use super::request::{APPEND, Kind, PAYLOAD_BYTES};
 use super::rounds::median;
 use super::rows::FEW_STREAMS;
@@ -14,8 +16,10 @@ use crate::error::Failure;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-const NODES: u16 = 3;
-const ROUND_TIME: Duration = Duration::from_secs(3);
+/// The name by which `--only` selects the comparison with a single node.
+const SINGLE_NODE: &str = "single node";
+pub(super) const NODES: u16 = 3;
+pub(super) const ROUND_TIME: Duration = Duration::from_secs(3);
 const LATENCY_ROUNDS: usize = 3;
 /// The period over which the CPU usage of idle nodes is measured.
 const IDLE: Duration = Duration::from_secs(10);
@@ -48,14 +52,31 @@ impl Compared {
     }
 }
 
-/// Benchmarks a cluster against a single node. Returns the report and the number of missed performance targets.
+/// Runs the selected cluster benchmarks. Returns the report and the number of missed performance targets.
 pub(super) fn measure(bench: &Bench<'_>) -> Result<(String, usize), Failure> {
+    let options = bench.options;
+    let mut reports = Vec::new();
+    if !cluster_peers::rows(options).is_empty() {
+        reports.push(report::markdown(&cluster_peers::measure(bench)?, options));
+    }
+    if options.beside.is_none() && SINGLE_NODE.contains(options.only.as_deref().unwrap_or_default())
+    {
+        reports.push(against_single_node(bench)?);
+    }
+    if reports.is_empty() {
+        return Err(Failure::NoRows);
+    }
+    let (texts, missed): (Vec<_>, Vec<_>) = reports.into_iter().unzip();
+    Ok((texts.join("\n"), missed.iter().sum()))
+}
+
+fn against_single_node(bench: &Bench<'_>) -> Result<(String, usize), Failure> {
     let (binary, dir) = (&bench.ours()?.binary, &bench.dir);
     let measured = bench.options.round_time(ROUND_TIME);
     let [rate_rounds, rounds] =
         [RATE_ROUNDS, LATENCY_ROUNDS].map(|it| bench.options.round_count(it));
-    let nodes = start_cluster(binary, &dir.join("cluster"), NODES)?;
-    let alone = Server::start(Kind::SierraDb, binary, &dir.join("alone"))?;
+    let nodes = start_cluster(binary, &dir.join("cluster"), NODES, &bench.options.set)?;
+    let alone = bench.ours()?.start(&dir.join("alone"), &bench.options.set)?;
     let many = compare(&alone, &nodes, 64, 16, rate_rounds, measured)?;
     let one = compare(&alone, &nodes, 1, 1, rounds, measured)?;
     let idle = idle(&nodes)?;

@@ -9,17 +9,20 @@
 
 mod chart;
 mod cluster;
+mod cluster_peers;
 mod cold;
 mod conditions;
 mod connection;
 mod cycle;
 mod disk;
+mod etcd;
 mod footprint;
 mod groups;
 mod grown;
 mod grpc;
 mod histogram;
 mod load;
+mod node;
 mod options;
 mod page;
 mod pages;

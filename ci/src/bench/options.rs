@@ -15,13 +15,13 @@ pub(crate) struct Options {
     /// Run only the rows whose name contains this text, for example `pipeline`
     #[arg(long)]
     pub(super) only: Option<String>,
-    /// Rounds per row and server; the report shows their median [default: 5; 3 for appends, conditions, groups and with --grown; 9 for throughput with --cluster]
+    /// Rounds per row and server; the report shows their median [default: 5; 3 for appends, conditions, groups, mixed, umadb, --grown and --cluster; 9 for the throughput of a cluster against a single node]
     #[arg(long)]
     pub(super) rounds: Option<usize>,
     /// Measured seconds per round [default: 1.5; 2 with --grown at the small scale; 3 at the full scale and with --cluster]
     #[arg(long)]
     seconds: Option<f64>,
-    /// Number of streams of ten events in the groups warm, fields, cycle, cold, replays and groups; with --nodes, the number of events to replay
+    /// Number of streams of ten events in the groups warm, fields, cycle, mixed, cold, replays and groups, and of tags in umadb; with --nodes, the number of events to replay
     #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u64).range(1_000..))]
     pub(super) streams: u64,
     /// Number of events for measuring memory use; 0 skips the measurement
@@ -34,7 +34,7 @@ pub(crate) struct Options {
     #[arg(long)]
     pub(super) binary: Option<PathBuf>,
     /// A setting of SierraDB, for example segment.preallocate=reserve; may be repeated
-    #[arg(long, value_name = "KEY=VALUE", value_parser = Setting::parse, conflicts_with = "cluster")]
+    #[arg(long, value_name = "KEY=VALUE", value_parser = Setting::parse, conflicts_with = "nodes")]
     pub(super) set: Vec<Setting>,
     /// A Redis-compatible server to compare with; may be repeated. Appends and --grown use all of them, other rows the first [default: Redis, and for appends also Valkey]
     #[arg(long, value_name = "BINARY", conflicts_with_all = ["cluster", "beside"])]
@@ -43,12 +43,12 @@ pub(crate) struct Options {
     #[arg(long, default_value = "target/bench")]
     pub(super) out: PathBuf,
     /// Compare with this SierraDB binary instead of the peers, for example a build of an earlier commit
-    #[arg(long, value_name = "BINARY", conflicts_with_all = ["cluster", "noise"])]
+    #[arg(long, value_name = "BINARY", conflicts_with_all = ["nodes", "noise"])]
     pub(super) beside: Option<PathBuf>,
     /// Fail if a result misses its limit
     #[arg(long)]
     pub(super) enforce: bool,
-    /// Compare a three-node cluster with a single node, instead of with the peers
+    /// Compare a three-node cluster with three etcd nodes (--only replicated) and with a single node (--only single), or with a cluster of the --beside binary
     #[arg(long)]
     pub(super) cluster: bool,
     /// With --cluster, measure clusters of these sizes instead, for example 9,3,24. The rows round-trips and segments use each size; replay, capacity, freeze, slow-node and dropped use the first

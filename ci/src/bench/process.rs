@@ -1,7 +1,7 @@
 //! Measures the resource usage of a server process, waits until it is idle, and stops it.
 
 use crate::error::Failure;
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Pid, Resource, Rlimit, Signal, kill_process};
 use std::process::{Child, Command};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -41,6 +41,18 @@ impl Process {
         let child =
             command.spawn().map_err(|source| Failure::Start { command: program, source })?;
         Ok(Self { child })
+    }
+
+    /// Limits the heap and the other private writable memory of the process. Does nothing except on Linux.
+    pub(super) fn cap_memory(&self, bytes: u64) -> Result<(), Failure> {
+        let limit = Rlimit { current: Some(bytes), maximum: Some(bytes) };
+        #[cfg(target_os = "linux")]
+        rustix::process::prlimit(Some(Pid::from_child(&self.child)), Resource::Data, limit)
+            .map_err(|errno| Failure::Start {
+                command: "prlimit".to_owned(),
+                source: errno.into(),
+            })?;
+        Ok(())
     }
 
     /// Returns the current resident set size.

@@ -1,4 +1,4 @@
-//! Finds the Redis, Valkey and PostgreSQL binaries, and installs them if they are missing or too old.
+//! Finds the binaries of the compared servers, and installs them if they are missing or too old.
 
 use crate::error::Failure;
 use crate::{conda, shell};
@@ -8,8 +8,13 @@ use std::path::{Path, PathBuf};
 /// with the same names.
 const PREFIX: &str = "target/bench-peers";
 
-pub(super) const REDIS: Program =
-    Program { name: "redis-server", package: "redis-server", banner: "Redis server v=", major: 8 };
+pub(super) const REDIS: Program = Program {
+    name: "redis-server",
+    package: "redis-server",
+    banner: "Redis server v=",
+    major: 8,
+    origin: Origin::Conda,
+};
 pub(super) const REDIS_BENCHMARK: Program =
     Program { name: "redis-benchmark", banner: "redis-benchmark ", ..REDIS };
 pub(super) const VALKEY: Program = Program {
@@ -17,23 +22,52 @@ pub(super) const VALKEY: Program = Program {
     package: "valkey-server",
     banner: "Valkey server v=",
     major: 9,
+    origin: Origin::Conda,
 };
 pub(super) const POSTGRES: Program = Program {
     name: "postgres",
     package: "postgresql",
     banner: "postgres (PostgreSQL) ",
     major: 18,
+    origin: Origin::Conda,
 };
+pub(super) const ETCD: Program = Program {
+    name: "etcd",
+    package: "etcd-server",
+    banner: "etcd Version: ",
+    major: 3,
+    origin: Origin::System { install: "apt-get install etcd-server" },
+};
+pub(super) const UMADB: Program = Program {
+    name: "umadb",
+    package: "umadb",
+    banner: "umadb ",
+    major: 0,
+    origin: Origin::PyPi { version: "0.7.8" },
+};
+
+/// Where a missing program comes from.
+enum Origin {
+    Conda,
+    PyPi {
+        version: &'static str,
+    },
+    /// The user must run this command.
+    System {
+        install: &'static str,
+    },
+}
 
 /// A program that the benchmark needs.
 pub(super) struct Program {
     name: &'static str,
-    /// The conda-forge package that provides the program.
+    /// The package that provides the program.
     package: &'static str,
     /// The text before the version in the output of `--version`.
     banner: &'static str,
     /// The major version against which the benchmarks' performance targets were set.
     major: u32,
+    origin: Origin,
 }
 
 impl Program {
@@ -51,9 +85,22 @@ impl Program {
         if let Some(binary) = search(self.major) {
             return Ok(binary);
         }
-        let package = format!("{}>={}", self.package, self.major);
-        if let Err(failure) = conda::install(root, &prefix, &package) {
-            println!("{failure}");
+        match self.origin {
+            Origin::Conda => {
+                let package = format!("{}>={}", self.package, self.major);
+                if let Err(failure) = conda::install(root, &prefix, &package) {
+                    println!("{failure}");
+                }
+            }
+            Origin::PyPi { version } => {
+                let (prefix, package) =
+                    (prefix.to_string_lossy(), format!("{}=={version}", self.package));
+                println!("{} is not on PATH; installing it with Python's venv and pip", self.name);
+                shell::step(root, "python3", &["-m", "venv", &prefix])?;
+                let arguments = ["install", "--quiet", "--only-binary=:all:", &package];
+                shell::step(root, &format!("{prefix}/bin/pip"), &arguments)?;
+            }
+            Origin::System { install } => return Err(Failure::Missing { install }),
         }
         search(self.major).or_else(|| search(0)).ok_or(Failure::Peer { name: self.name })
     }
@@ -71,7 +118,13 @@ impl Program {
 /// the file name, because Valkey may be installed as `redis-server`.
 pub(super) fn title(binary: &Path) -> String {
     let text = version_text(binary);
-    let products = [("Redis", REDIS), ("Valkey", VALKEY), ("PostgreSQL", POSTGRES)];
+    let products = [
+        ("Redis", REDIS),
+        ("Valkey", VALKEY),
+        ("PostgreSQL", POSTGRES),
+        ("etcd", ETCD),
+        ("UmaDB", UMADB),
+    ];
     let known = products
         .iter()
         .find_map(|(product, program)| Some(format!("{product} {}", program.version_in(&text)?)));
@@ -87,6 +140,12 @@ fn version_text(binary: &Path) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn versions_of_etcd_and_umadb_are_parsed() {
+        assert_eq!(ETCD.version_in("etcd Version: 3.5.16\nGit SHA: none\n"), Some("3.5.16"));
+        assert_eq!(UMADB.major_of("umadb 0.7.8\n"), Some(0));
+    }
 
     #[test]
     fn valkey_is_not_mistaken_for_redis() {

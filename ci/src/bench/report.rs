@@ -1,5 +1,6 @@
 //! Formats the results as Markdown.
 
+use super::cluster::ROUND_TIME;
 use super::options::Options;
 use super::page::{Mark, Page};
 use super::request::{APPEND, PAYLOAD_BYTES};
@@ -19,7 +20,7 @@ pub(super) fn markdown(results: &Results, options: &Options) -> (String, usize) 
          {PAYLOAD_BYTES} B, and loads choose from {} streams. All servers acknowledge an append after its fsync. The client \
          runs on the same cores as the server.\n",
         machine(),
-        options.round_time(TURN_TIME),
+        options.round_time(if options.cluster { ROUND_TIME } else { TURN_TIME }),
         options.streams,
     );
     let mut page = Page { text, ..Page::default() };

@@ -77,10 +77,19 @@ impl Round {
         server: &Process,
         client: impl FnOnce() -> Result<Sample, Failure>,
     ) -> Result<Self, Failure> {
-        let before = server.cpu_time()?;
+        Self::measure_all(&[server], client)
+    }
+
+    /// Like [`Self::measure`], but sums the CPU time of several servers.
+    pub(super) fn measure_all(
+        servers: &[&Process],
+        client: impl FnOnce() -> Result<Sample, Failure>,
+    ) -> Result<Self, Failure> {
+        let cpu_time = || servers.iter().map(|it| it.cpu_time()).sum::<Result<Duration, _>>();
+        let before = cpu_time()?;
         let sample = client()?;
-        settle(&[server], IDLE_TIME)?;
-        let used = server.cpu_time()?.saturating_sub(before);
+        settle(servers, IDLE_TIME)?;
+        let used = cpu_time()?.saturating_sub(before);
         Ok(Self { sample, cpu_micros: used.as_secs_f64() * 1e6 / sample.requests.max(1) as f64 })
     }
 }

@@ -1,5 +1,6 @@
 //! Starts SierraDB and Redis servers, and sends individual requests to them.
 
+use super::options::Setting;
 use super::process::{End, Process, figure};
 use super::request::{Kind, command};
 use crate::error::Failure;
@@ -103,14 +104,27 @@ fn last_value(reader: &mut impl BufRead) -> std::io::Result<String> {
 }
 
 /// Starts a local cluster with one folder in `dir` per node, and waits until all nodes are ready.
-pub(crate) fn start_cluster(binary: &Path, dir: &Path, count: u16) -> Result<Vec<Server>, Failure> {
-    let ports = (0..count).map(|_| Ok(free_address()?.port()));
-    let ports = ports.collect::<Result<Vec<_>, Failure>>()?;
+pub(super) fn start_cluster(
+    binary: &Path,
+    dir: &Path,
+    count: u16,
+    settings: &[Setting],
+) -> Result<Vec<Server>, Failure> {
+    let ports = Vec::from_iter(free_addresses(count)?.iter().map(SocketAddr::port));
+    let names = Vec::from_iter(settings.iter().map(Setting::variable));
+    let variables =
+        Vec::from_iter(names.iter().zip(settings).map(|(name, it)| (&**name, &*it.value)));
     let mut starting = Vec::new();
     for index in 0..ports.len() {
         let dir = dir.join(index.to_string());
         // Spawn all nodes before waiting, because the nodes of a new cluster wait for each other.
-        starting.push(Starting::new(binary, &dir, &node_flags(index, &ports))?);
+        starting.push(Starting::with(
+            binary,
+            &dir,
+            ANY_PORT,
+            &node_flags(index, &ports),
+            &variables,
+        )?);
     }
     starting.into_iter().map(Starting::ready).collect()
 }
@@ -233,6 +247,15 @@ fn answers(address: SocketAddr) -> bool {
 pub(super) fn free_address() -> Result<SocketAddr, Failure> {
     let address = TcpListener::bind((Ipv4Addr::LOCALHOST, ANY_PORT)).and_then(|it| it.local_addr());
     address.map_err(|source| Failure::Start { command: "bind".to_owned(), source })
+}
+
+/// Returns `count` different addresses from [`free_address`].
+pub(super) fn free_addresses(count: u16) -> Result<Vec<SocketAddr>, Failure> {
+    let mut addresses = std::collections::BTreeSet::new();
+    while addresses.len() < count.into() {
+        addresses.insert(free_address()?);
+    }
+    Ok(Vec::from_iter(addresses))
 }
 
 #[cfg(test)]

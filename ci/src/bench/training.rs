@@ -98,7 +98,7 @@ pub(crate) fn train(binary: &Path, dir: &Path) -> Result<(), Failure> {
     run_tools(binary, dir, server.address)?;
     server.stop(End::Polite)?;
 
-    let nodes = start_cluster(binary, &dir.join("cluster"), 3)?;
+    let nodes = start_cluster(binary, &dir.join("cluster"), 3, &[])?;
     let addresses = Vec::from_iter(nodes.iter().map(|node| node.address));
     send(&addresses, &APPENDS, CLUSTER_DIVISOR, &mut sent)?;
     send(&addresses, &READS, CLUSTER_DIVISOR, &mut sent)?;
