@@ -64,7 +64,7 @@ enum Stage {
     Book,
     /// Clients of many languages on a real server, as a table
     Clients(clients::Options),
-    /// SierraDB compared with Redis, Valkey and PostgreSQL: rates, CPU time, latency, memory, startup
+    /// SierraDB compared with Redis, Valkey, PostgreSQL, UmaDB and etcd: rates, CPU time, latency, memory, startup
     Bench(Box<bench::Options>),
     /// Builds the server for packages, with profile-guided optimization
     Dist,

@@ -22,6 +22,7 @@ mod grown;
 mod grpc;
 mod histogram;
 mod load;
+mod mixed;
 mod node;
 mod options;
 mod page;
@@ -43,6 +44,7 @@ pub(crate) mod server;
 mod sides;
 mod streams;
 mod training;
+mod umadb;
 mod warm;
 
 pub(crate) use options::Options;

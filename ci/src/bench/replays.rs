@@ -90,7 +90,7 @@ pub(super) fn measure(bench: &Bench<'_>, results: &mut Results) -> Result<(), Fa
 }
 
 /// Reads a database of `stored` events from start to end, and repeats that until `time` has passed.
-fn replay(
+pub(super) fn replay(
     address: SocketAddr,
     reader: Reader,
     count: u64,

@@ -1,7 +1,7 @@
 //! The benchmark workloads, and SierraDB's performance targets relative to the servers that it is compared with.
 
 use super::request::{APPEND, Question};
-use super::{conditions, groups, replays};
+use super::{conditions, groups, replays, umadb};
 use std::time::Duration;
 
 /// The default duration of one measurement on one server. `--seconds` overrides it.
@@ -13,7 +13,7 @@ pub(super) const READ_STREAM_EVENTS: u64 = 200;
 /// The number of events per stream in the benchmarks whose stream count is set by `--streams`.
 pub(super) const LOAD_EVENTS: u64 = 10;
 
-/// A group of benchmarks that use the same data. With the default options, a group runs for at most two minutes.
+/// A group of benchmarks that use the same data. With the default options, a group runs for a few minutes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub(super) enum Group {
     /// Appends, against the faster of Redis and Valkey
@@ -26,6 +26,8 @@ pub(super) enum Group {
     Fields,
     /// Loading ten events and appending with an expected version, against Redis
     Cycle,
+    /// Loads beside 64 appending clients, against Redis
+    Mixed,
     /// Loads from the disk, against PostgreSQL
     Cold,
     /// EWRITE with tags and conditions, against EAPPEND and PostgreSQL
@@ -34,6 +36,8 @@ pub(super) enum Group {
     Replays,
     /// Consumer groups: a backlog against Redis, latency against ESUB, and the cost of idle groups
     Groups,
+    /// Appends, reads by tag and replays, against UmaDB
+    Umadb,
     /// Memory per event and startup time
     Footprint,
 }
@@ -66,6 +70,8 @@ pub(super) enum Client {
     Light,
     /// Our load generator, which follows each reply with an append to the same stream.
     Cycle,
+    /// Our load generator, while a second one appends to other streams.
+    Mixed,
     /// `redis-benchmark`, which builds an object for each value, as client libraries do.
     RedisBenchmark,
 }
@@ -78,6 +84,8 @@ impl Group {
             Self::Warm => WARM.iter().collect(),
             Self::Fields => FIELDS.iter().collect(),
             Self::Cycle => CYCLE.iter().collect(),
+            Self::Mixed => MIXED.iter().collect(),
+            Self::Umadb => umadb::rows(),
             Self::Cold => COLD.iter().collect(),
             Self::Conditions => conditions::PAIRS.iter().map(|pair| &pair.row).collect(),
             Self::Replays => replays::PAIRS.iter().map(|pair| &pair.row).collect(),
@@ -89,13 +97,17 @@ impl Group {
     /// Returns the default number of measurements per server. Write benchmarks are repeated less often, because each of
     /// their measurements must wait for SierraDB's background work.
     pub(super) fn default_rounds(self) -> usize {
-        if matches!(self, Self::Appends | Self::Conditions | Self::Groups) { 3 } else { 5 }
+        match self {
+            Self::Appends | Self::Conditions | Self::Groups | Self::Mixed | Self::Umadb => 3,
+            _ => 5,
+        }
     }
 }
 
 impl Row {
     pub(super) fn has_appends(&self) -> bool {
-        self.client == Client::Cycle || matches!(self.question, Question::Append { .. })
+        matches!(self.client, Client::Cycle | Client::Mixed)
+            || matches!(self.question, Question::Append { .. })
     }
 }
 
@@ -204,6 +216,12 @@ const CYCLE: [Row; 1] = [Row {
     cpu_max: Some(1.1),
     ..LOAD
 }];
+
+const MIXED_LOAD: Row = Row { client: Client::Mixed, rate_min: None, ..LOAD };
+const MIXED: [Row; 2] = [
+    Row { name: "load beside 64 writers, 1 client", clients: 1, ..MIXED_LOAD },
+    Row { name: "load beside 64 writers, 16 clients", ..MIXED_LOAD },
+];
 
 const COLD: [Row; 2] = [
     Row { name: "cold load of 10 events, 1 client", clients: 1, rate_min: Some(1.7), ..LOAD },

@@ -6,7 +6,7 @@ use super::rounds::Results;
 use super::rows::Group;
 use super::sides::Bench;
 use super::{
-    chart, cluster, cold, conditions, disk, footprint, groups, grown, replays, scale, warm,
+    chart, cluster, cold, conditions, disk, footprint, groups, grown, replays, scale, umadb, warm,
 };
 use crate::dist;
 use crate::error::Failure;
@@ -63,9 +63,13 @@ fn measure_groups(bench: &Bench<'_>) -> Result<Results, Failure> {
             Group::Conditions => conditions::measure(bench, &mut results)?,
             Group::Replays => replays::measure(bench, &mut results)?,
             Group::Groups => groups::measure(bench, &mut results)?,
+            Group::Umadb if bench.options.noise => {
+                println!("skipping the group {group:?}, which does not support --noise")
+            }
+            Group::Umadb => umadb::measure(bench, &mut results)?,
             Group::Cold => cold::measure(bench, &mut results)?,
             Group::Appends => measure_appends(bench, &mut results)?,
-            Group::Reads | Group::Warm | Group::Fields | Group::Cycle => {
+            Group::Reads | Group::Warm | Group::Fields | Group::Cycle | Group::Mixed => {
                 warm::measure(bench, group, &mut results)?;
             }
         }

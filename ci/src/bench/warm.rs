@@ -5,6 +5,7 @@
 
 use super::cycle::Cycles;
 use super::load::{self, Load, Until};
+use super::mixed;
 use super::options::Setting;
 use super::process::{End, rest};
 use super::programs::REDIS_BENCHMARK;
@@ -55,7 +56,11 @@ pub(super) fn measure(
         }
     }
     for row in rows {
-        results.compared.push(compare(bench, group, row, &servers)?);
+        let compared = compare(bench, group, row, &servers)?;
+        if row.client == Client::Mixed && bench.options.beside.is_some() {
+            results.limited.push(mixed::p99_ratio(&compared));
+        }
+        results.compared.push(compared);
     }
     for Filled { name, server, settings, .. } in servers {
         let group = format!("{group:?}").to_lowercase();
@@ -103,6 +108,10 @@ fn compare(
             Client::Light => Box::new(move |seed| {
                 let requests = Requests::new(kind, row.question, streams, Order::Random { seed });
                 load::run(&address, load, &mut requests.expecting(row.events)).map(Sample::from)
+            }),
+            Client::Mixed => Box::new(move |seed| {
+                let requests = Requests::new(kind, row.question, streams, Order::Random { seed });
+                mixed::run(server, load, requests.expecting(row.events), seed)
             }),
             Client::Cycle => {
                 let mut cycles = Cycles::new(kind, row, streams);

@@ -1,0 +1,264 @@
+//! The `umadb` benchmarks: appends, reads by tag and replays, against UmaDB or the `--beside` binary.
+//!
+//! UmaDB has no streams, so its appends carry the stream's name as a tag. For the reads, every event has one tag, and
+//! the ten events of a tag are evenly spaced over the log. In SierraDB they belong to random streams, and therefore to
+//! random partitions. A replay counts as one request per 1,000 events; UmaDB streams it in a single call, so its
+//! latency is that of the whole replay.
+//!
+//! UmaDB inherits the caller's `UMADB_*` variables, which the report lists.
+
+use super::grpc::Method;
+use super::load::{self, Load, Source, Until};
+use super::node::Node;
+use super::options::Setting;
+use super::process::rest;
+use super::programs::{self, UMADB};
+use super::protobuf::field;
+use super::replays::{self, Reader};
+use super::report::mib;
+use super::request::{APPEND, EVENT_NAME, Kind, PAYLOAD_BYTES, Template, command};
+use super::rounds::{Compared, Results, Round, Sample};
+use super::rows::{FEW_STREAMS, Group, LOAD, LOAD_EVENTS, MANY_APPENDS, Row, TURN_TIME};
+use super::server::free_address;
+use super::sides::Bench;
+use super::streams::{NAME_LEN, Order, Requests, mix};
+use crate::error::Failure;
+use std::process::Command;
+use std::time::Duration;
+
+const WRITE: Method = Method { path: "/umadb.v1.DCB/Append", payloads: None };
+const READ: Method = Method { path: "/umadb.v1.DCB/Read", payloads: Some(&[1, 2, 3]) };
+const HEAD: Method = Method { path: "/umadb.v1.DCB/Head", payloads: None };
+/// The number of events per request when UmaDB is filled.
+const FILL_BATCH: u64 = 50;
+const BY_TAG: Row = Row { clients: 1, rate_min: Some(1.5), ..LOAD };
+const REPLAY: Row = Row { events: 1_000, ..BY_TAG };
+
+const APPENDS: [(Row, Work); 2] = [
+    (Row { name: "write an event, 1 client", clients: 1, ..MANY_APPENDS }, Work::Append),
+    (Row { name: "write an event, 64 clients", ..MANY_APPENDS }, Work::Append),
+];
+const READS: [(Row, Work); 4] = [
+    (Row { name: "read 10 events by tag, 1 client", ..BY_TAG }, Work::Tag),
+    (Row { name: "read 10 events by tag, 16 clients", rate_min: None, ..LOAD }, Work::Tag),
+    (Row { name: "read the log, per 1000 events", ..REPLAY }, Work::Replay(Reader::Plain)),
+    (
+        Row { name: "read the log in order, per 1000 events", rate_min: None, ..REPLAY },
+        Work::Replay(Reader::Ordered),
+    ),
+];
+
+#[derive(Clone, Copy)]
+enum Work {
+    Append,
+    Tag,
+    Replay(Reader),
+}
+
+#[derive(Clone, Copy)]
+enum Product {
+    SierraDb,
+    UmaDb,
+}
+
+struct Store {
+    name: String,
+    product: Product,
+    node: Node,
+    settings: Vec<Setting>,
+}
+
+/// Generates the requests that fill a store with tagged events.
+struct Fill {
+    product: Product,
+    tags: u64,
+    bytes: Vec<u8>,
+}
+
+/// Calls a method with an empty request, and expects this many events.
+struct EmptyCall {
+    method: Method,
+    events: u64,
+}
+
+pub(super) fn rows() -> Vec<&'static Row> {
+    APPENDS.iter().chain(&READS).map(|(row, _)| row).collect()
+}
+
+pub(super) fn measure(bench: &Bench<'_>, results: &mut Results) -> Result<(), Failure> {
+    // The reads get new servers, because the appends leave a different number of events in each one.
+    compare(bench, &APPENDS, 0, results)?;
+    compare(bench, &READS, bench.options.streams, results)
+}
+
+fn compare(
+    bench: &Bench<'_>,
+    rows: &'static [(Row, Work)],
+    tags: u64,
+    results: &mut Results,
+) -> Result<(), Failure> {
+    let rows = Vec::from_iter(rows.iter().filter(|(row, _)| bench.options.selects(row)));
+    let Some((last_row, _)) = rows.last().copied() else { return Ok(()) };
+    let stores = start(bench)?;
+    if tags > 0 {
+        stores.iter().try_for_each(|store| store.fill(tags))?;
+    }
+    let rounds = bench.options.round_count(Group::Umadb.default_rounds());
+    let time = bench.options.round_time(TURN_TIME);
+    for (row, work) in rows {
+        let sides = stores.iter().map(|store| (store.name.clone(), store));
+        results.compared.push(Compared::in_turns(row, rounds, sides, |store, seed| {
+            let order = Order::Random { seed };
+            Round::measure(&store.node.process, || match work {
+                Work::Append => {
+                    let sample =
+                        store.run(row.clients, Until::after(time), store.appends(order))?;
+                    rest(&[&store.node.process]).map(|()| sample)
+                }
+                Work::Tag => store.run(row.clients, Until::after(time), store.reads(tags, order)),
+                Work::Replay(reader) => store.replay(*reader, tags * LOAD_EVENTS, time),
+            })
+        })?);
+    }
+    for Store { name, node, settings, .. } in stores {
+        let value = mib(node.process.resident_bytes()?) + &Setting::list(&settings);
+        results.facts.push((format!("{name} after \"{}\"", last_row.name), value));
+    }
+    Ok(())
+}
+
+fn start(bench: &Bench<'_>) -> Result<Vec<Store>, Failure> {
+    bench.clear()?;
+    let mut stores = Vec::new();
+    for side in [bench.ours()?].into_iter().chain(bench.baseline()?) {
+        let settings = bench.settings([]);
+        let node = Node::sierradb(side.start(&bench.dir.join(&side.name), &settings)?)?;
+        stores.push(Store { name: side.name, product: Product::SierraDb, node, settings });
+    }
+    if bench.options.beside.is_none() {
+        let binary = UMADB.find(bench.root)?;
+        let (address, log) = (free_address()?, bench.dir.join("umadb.log"));
+        let mut command = Command::new(&binary);
+        command.arg(format!("--listen={address}")).arg("--db-path").arg(bench.dir.join("uma.db"));
+        let mut node = Node::spawn(&mut command, address, &log)?;
+        node.wait("umadb", EmptyCall { method: HEAD, events: 0 }, &log)?;
+        let variables = std::env::vars_os()
+            .map(|(key, value)| Setting::new(&key.to_string_lossy(), value.display()));
+        let settings = variables.filter(|it| it.key.starts_with("UMADB_")).collect();
+        stores.push(Store {
+            name: programs::title(&binary),
+            product: Product::UmaDb,
+            node,
+            settings,
+        });
+    }
+    Ok(stores)
+}
+
+impl Store {
+    /// Writes the events, and warms the caches by reading each tag once.
+    fn fill(&self, tags: u64) -> Result<(), Failure> {
+        let events = tags * LOAD_EVENTS;
+        println!("filling {} with {events} events", self.name);
+        let (pipeline, requests) = match self.product {
+            Product::SierraDb => (16, events),
+            Product::UmaDb => (1, events.div_ceil(FILL_BATCH)),
+        };
+        let load = Load { clients: 64, pipeline, until: Until::Requests(requests) };
+        let mut fill = Fill { product: self.product, tags, bytes: Vec::new() };
+        load::run(&[self.node.address], load, &mut fill)?;
+        rest(&[&self.node.process])?;
+        self.run(LOAD.clients, Until::Requests(tags), self.reads(tags, Order::InTurn)).map(drop)
+    }
+
+    fn run(
+        &self,
+        clients: usize,
+        until: Until,
+        mut requests: impl Source,
+    ) -> Result<Sample, Failure> {
+        let load = Load { clients, pipeline: 1, until };
+        load::run(&[self.node.address], load, &mut requests).map(Sample::from)
+    }
+
+    fn appends(&self, order: Order) -> Requests {
+        match self.product {
+            Product::SierraDb => Requests::new(Kind::SierraDb, APPEND, FEW_STREAMS, order),
+            Product::UmaDb => {
+                Requests::from_template(Template::new(event), FEW_STREAMS, order).calling(WRITE)
+            }
+        }
+    }
+
+    fn reads(&self, tags: u64, order: Order) -> Requests {
+        let from = |template| Requests::from_template(template, tags, order).expecting(LOAD_EVENTS);
+        match self.product {
+            Product::SierraDb => from(Template::new(|tag| command(&["EALL", "0", "TAG", tag]))),
+            // The request has a query, which has one item, which has one tag.
+            Product::UmaDb => {
+                from(Template::new(|tag| field(1, field(1, field(2, tag))))).calling(READ)
+            }
+        }
+    }
+
+    /// Reads all `events`, and repeats that until `time` has passed.
+    fn replay(&self, reader: Reader, events: u64, time: Duration) -> Result<Sample, Failure> {
+        let address = self.node.address;
+        if let Product::SierraDb = self.product {
+            return replays::replay(address, reader, REPLAY.events, events, time)
+                .map_err(|source| Failure::Load { addresses: vec![address], source });
+        }
+        let once = Load { clients: 1, pipeline: 1, until: Until::Requests(1) };
+        let read_all = || load::run(&[address], once, &mut EmptyCall { method: READ, events });
+        let mut measured = read_all()?;
+        while measured.elapsed < time {
+            measured.add(&read_all()?);
+        }
+        measured.replies = measured.all_replies * events / REPLAY.events;
+        measured.all_replies = measured.replies;
+        Ok(measured.into())
+    }
+}
+
+/// Encodes one event of an UmaDB append request.
+fn event(tag: &str) -> Vec<u8> {
+    field(1, [field(1, EVENT_NAME), field(2, tag), field(3, [b'x'; PAYLOAD_BYTES])].concat())
+}
+
+impl Source for Fill {
+    fn request(&mut self, sent: u64, _: usize) -> &[u8] {
+        let name = |number: u64| format!("{:0NAME_LEN$}", number % self.tags);
+        self.bytes = match self.product {
+            Product::SierraDb => {
+                let (stream, tag, payload) =
+                    (name(mix(sent)), name(sent), "x".repeat(PAYLOAD_BYTES));
+                let line =
+                    format!("EWRITE * EVENT {stream} {EVENT_NAME} TAG {tag} PAYLOAD {payload}");
+                command(&Vec::from_iter(line.split(' ')))
+            }
+            Product::UmaDb => {
+                let end = ((sent + 1) * FILL_BATCH).min(self.tags * LOAD_EVENTS);
+                (sent * FILL_BATCH..end).flat_map(|nth| event(&name(nth))).collect()
+            }
+        };
+        &self.bytes
+    }
+
+    fn grpc_method(&self) -> Option<Method> {
+        matches!(self.product, Product::UmaDb).then_some(WRITE)
+    }
+}
+
+impl Source for EmptyCall {
+    fn request(&mut self, _: u64, _: usize) -> &[u8] {
+        &[]
+    }
+
+    fn events_per_reply(&self) -> Option<usize> {
+        usize::try_from(self.events).ok()
+    }
+
+    fn grpc_method(&self) -> Option<Method> {
+        Some(self.method)
+    }
+}
