@@ -242,7 +242,7 @@ fn backup_check_reports_no_corruption_while_erasures_are_being_applied() {
 
 #[test]
 fn backup_and_restore_apply_erasures_that_an_older_release_left_unapplied_in_the_backup() {
-    for has_next_run in [false, true] {
+    for (has_next_run, has_hole) in [(false, false), (true, false), (false, true)] {
         simulated(2, async |mut world| {
             let before = erase_after_backup(&mut world).await;
             interrupt_backup(
@@ -262,7 +262,11 @@ fn backup_and_restore_apply_erasures_that_an_older_release_left_unapplied_in_the
                 assert!(catalog(&world).starts_with("format = 2\n"));
                 world.check_all().await;
             }
-            restore(&mut world, before, false).await;
+            if has_hole {
+                world.host.flip_bit(FIRST, 4120, 0);
+            }
+            restore(&mut world, before, has_hole).await;
+            assert!(world.db.features().contains(Feature::Redaction));
         });
     }
 }
