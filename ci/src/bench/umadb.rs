@@ -2,8 +2,9 @@
 //!
 //! UmaDB has no streams, so its appends carry the stream's name as a tag. For the reads, every event has one tag, and
 //! the ten events of a tag are evenly spaced over the log. In SierraDB they belong to random streams, and therefore to
-//! random partitions. A replay counts as one request per 1,000 events; UmaDB streams it in a single call, so its
-//! latency is that of the whole replay.
+//! random partitions. A second server has them under one key, as an application does that checks conditions on tags.
+//! A replay counts as one request per 1,000 events; UmaDB streams it in a single call, so its latency is that of the
+//! whole replay.
 //!
 //! UmaDB inherits the caller's `UMADB_*` variables, which the report lists.
 
@@ -38,7 +39,12 @@ const APPENDS: [(Row, Work); 2] = [
     (Row { name: "write an event, 1 client", clients: 1, ..MANY_APPENDS }, Work::Append),
     (Row { name: "write an event, 64 clients", ..MANY_APPENDS }, Work::Append),
 ];
-const READS: [(Row, Work); 4] = [
+const READS: [(Row, Work); 6] = [
+    (Row { name: "read 10 events of one key by tag, 1 client", ..BY_TAG }, Work::TagOfKey),
+    (
+        Row { name: "read 10 events of one key by tag, 16 clients", clients: 16, ..BY_TAG },
+        Work::TagOfKey,
+    ),
     (Row { name: "read 10 events by tag, 1 client", ..BY_TAG }, Work::Tag),
     (Row { name: "read 10 events by tag, 16 clients", rate_min: None, ..LOAD }, Work::Tag),
     (Row { name: "read the log, per 1000 events", ..REPLAY }, Work::Replay(Reader::Plain)),
@@ -52,13 +58,23 @@ const READS: [(Row, Work); 4] = [
 enum Work {
     Append,
     Tag,
+    TagOfKey,
     Replay(Reader),
 }
 
 #[derive(Clone, Copy)]
 enum Product {
-    SierraDb,
+    SierraDb { has_one_key: bool },
     UmaDb,
+}
+
+impl Product {
+    fn takes_part(self, work: Work) -> bool {
+        match self {
+            Self::SierraDb { has_one_key } => has_one_key == matches!(work, Work::TagOfKey),
+            Self::UmaDb => true,
+        }
+    }
 }
 
 struct Store {
@@ -99,14 +115,17 @@ fn compare(
 ) -> Result<(), Failure> {
     let rows = Vec::from_iter(rows.iter().filter(|(row, _)| bench.options.selects(row)));
     let Some((last_row, _)) = rows.last().copied() else { return Ok(()) };
-    let stores = start(bench)?;
+    let stores = start(bench, |it| rows.iter().any(|(_, work)| it.takes_part(*work)))?;
     if tags > 0 {
         stores.iter().try_for_each(|store| store.fill(tags))?;
     }
     let rounds = bench.options.round_count(Group::Umadb.default_rounds());
     let time = bench.options.round_time(TURN_TIME);
     for (row, work) in rows {
-        let sides = stores.iter().map(|store| (store.name.clone(), store));
+        let sides = stores
+            .iter()
+            .filter(|it| it.product.takes_part(*work))
+            .map(|store| (store.name.clone(), store));
         results.compared.push(Compared::in_turns(row, rounds, sides, |store, seed| {
             let order = Order::Random { seed };
             Round::measure(&store.node.process, || match work {
@@ -115,7 +134,9 @@ fn compare(
                         store.run(row.clients, Until::after(time), store.appends(order))?;
                     rest(&[&store.node.process]).map(|()| sample)
                 }
-                Work::Tag => store.run(row.clients, Until::after(time), store.reads(tags, order)),
+                Work::Tag | Work::TagOfKey => {
+                    store.run(row.clients, Until::after(time), store.reads(tags, order))
+                }
                 Work::Replay(reader) => store.replay(*reader, tags * LOAD_EVENTS, time),
             })
         })?);
@@ -127,13 +148,18 @@ fn compare(
     Ok(())
 }
 
-fn start(bench: &Bench<'_>) -> Result<Vec<Store>, Failure> {
+fn start(bench: &Bench<'_>, is_needed: impl Fn(Product) -> bool) -> Result<Vec<Store>, Failure> {
     bench.clear()?;
     let mut stores = Vec::new();
     for side in [bench.ours()?].into_iter().chain(bench.baseline()?) {
-        let settings = bench.settings([]);
-        let node = Node::sierradb(side.start(&bench.dir.join(&side.name), &settings)?)?;
-        stores.push(Store { name: side.name, product: Product::SierraDb, node, settings });
+        for (has_one_key, suffix) in [(false, ""), (true, " with one key")] {
+            let (product, name) = (Product::SierraDb { has_one_key }, side.name.clone() + suffix);
+            if is_needed(product) {
+                let settings = bench.settings([]);
+                let node = Node::sierradb(side.start(&bench.dir.join(&name), &settings)?)?;
+                stores.push(Store { name, product, node, settings });
+            }
+        }
     }
     if bench.options.beside.is_none() {
         let binary = UMADB.find(bench.root)?;
@@ -161,7 +187,7 @@ impl Store {
         let events = tags * LOAD_EVENTS;
         println!("filling {} with {events} events", self.name);
         let (pipeline, requests) = match self.product {
-            Product::SierraDb => (16, events),
+            Product::SierraDb { .. } => (16, events),
             Product::UmaDb => (1, events.div_ceil(FILL_BATCH)),
         };
         let load = Load { clients: 64, pipeline, until: Until::Requests(requests) };
@@ -183,7 +209,7 @@ impl Store {
 
     fn appends(&self, order: Order) -> Requests {
         match self.product {
-            Product::SierraDb => Requests::new(Kind::SierraDb, APPEND, FEW_STREAMS, order),
+            Product::SierraDb { .. } => Requests::new(Kind::SierraDb, APPEND, FEW_STREAMS, order),
             Product::UmaDb => {
                 Requests::from_template(Template::new(event), FEW_STREAMS, order).calling(WRITE)
             }
@@ -193,7 +219,12 @@ impl Store {
     fn reads(&self, tags: u64, order: Order) -> Requests {
         let from = |template| Requests::from_template(template, tags, order).expecting(LOAD_EVENTS);
         match self.product {
-            Product::SierraDb => from(Template::new(|tag| command(&["EALL", "0", "TAG", tag]))),
+            Product::SierraDb { has_one_key: true } => from(Template::new(|tag| {
+                command(&["EREAD", "KEY", "all", "FROM", "0", "TAG", tag])
+            })),
+            Product::SierraDb { .. } => {
+                from(Template::new(|tag| command(&["EALL", "0", "TAG", tag])))
+            }
             // The request has a query, which has one item, which has one tag.
             Product::UmaDb => {
                 from(Template::new(|tag| field(1, field(1, field(2, tag))))).calling(READ)
@@ -204,7 +235,7 @@ impl Store {
     /// Reads all `events`, and repeats that until `time` has passed.
     fn replay(&self, reader: Reader, events: u64, time: Duration) -> Result<Sample, Failure> {
         let address = self.node.address;
-        if let Product::SierraDb = self.product {
+        if let Product::SierraDb { .. } = self.product {
             return replays::replay(address, reader, REPLAY.events, events, time)
                 .map_err(|source| Failure::Load { addresses: vec![address], source });
         }
@@ -229,11 +260,13 @@ impl Source for Fill {
     fn request(&mut self, sent: u64, _: usize) -> &[u8] {
         let name = |number: u64| format!("{:0NAME_LEN$}", number % self.tags);
         self.bytes = match self.product {
-            Product::SierraDb => {
+            Product::SierraDb { has_one_key } => {
+                let key = if has_one_key { " KEY all" } else { "" };
                 let (stream, tag, payload) =
                     (name(mix(sent)), name(sent), "x".repeat(PAYLOAD_BYTES));
-                let line =
-                    format!("EWRITE * EVENT {stream} {EVENT_NAME} TAG {tag} PAYLOAD {payload}");
+                let line = format!(
+                    "EWRITE *{key} EVENT {stream} {EVENT_NAME} TAG {tag} PAYLOAD {payload}"
+                );
                 command(&Vec::from_iter(line.split(' ')))
             }
             Product::UmaDb => {
