@@ -29,6 +29,9 @@ pub const HEARTBEAT_TICKS: usize = 2;
 /// batch of entries to its followers.
 pub const FEW_ENTRIES: u64 = 8;
 
+/// Replaces [`FEW_ENTRIES`] while the node's other buckets have more uncommitted entries than that.
+pub(crate) const FEW_ENTRIES_IF_BUSY: u64 = 2;
+
 /// After replicating a batch of `n` entries, with `n` above [`FEW_ENTRIES`], the leader delays the next batch until
 /// that batch has at least `n - n / COMPANY_LESS` entries.
 pub const COMPANY_LESS: usize = 8;
@@ -37,6 +40,9 @@ pub const COMPANY_LESS: usize = 8;
 /// path. Without the wait, 64 clients without pipelining lose 20 % of their throughput and see higher latency. With
 /// half the value they lose 10 %, and with twice the value 16 pipelining clients lose 10 %.
 pub const GATHER_TIME: Duration = Duration::from_millis(4);
+
+/// A leader stops holding or awaiting a turn to store its round after this many ticks.
+pub(crate) const TURN_TICKS: u32 = 2;
 
 /// Maximum time for which a leader defers sending entries to a follower.
 pub const OWED_TIME: Duration = Duration::from_millis(20);

@@ -43,6 +43,7 @@ use crate::repair::tasks::Repairs;
 use crate::replication::driver::Driver;
 use crate::replication::handle::ReplicaHandle;
 use crate::replication::replicas::Replicas;
+use crate::replication::turn::{NodeLoad, Turn};
 use crate::rpc::calls::Calls;
 use crate::start::NodeOptions;
 
@@ -94,6 +95,8 @@ pub(crate) struct Shared {
     pub(crate) lines: Vec<Arc<AppendQueue>>,
     /// For each bucket, the readers that wait for its new events.
     pub(crate) watched: Vec<Watched>,
+    /// The load that the local replicas share, by which leaders pace their rounds.
+    load: Arc<NodeLoad>,
     pub(crate) read_permits: ReadPermits,
     /// The clients that want local reads.
     pub(crate) local_readers: Arc<Demand>,
@@ -162,6 +165,7 @@ impl Node {
             peers: Mutex::new(peers),
             greetings: Mutex::default(),
             lines: buckets.clone().map(|_| Arc::default()).collect(),
+            load: Arc::default(),
             watched: buckets.clone().map(|_| Watched::default()).collect(),
             read_permits: ReadPermits::default(),
             local_readers: Arc::default(),
@@ -415,7 +419,9 @@ impl Shared {
         let whole = retired.run_until_cancelled(self.make_whole(&handle, start)).await;
         let Some(start) = whole.flatten() else { return };
         let (io, link) = (self.io.clone(), Arc::clone(&self.link));
-        let driver = Driver::new(io, handle, link, &start, self.layout().table.charter.seed());
+        let turn = Turn::new(Arc::clone(&self.load));
+        let driver =
+            Driver::new(io, handle, link, turn, &start, self.layout().table.charter.seed());
         drop(self); // dropping `Shared` stops the driver, so do not keep it alive
         driver.run(retired).await;
     }

@@ -212,7 +212,7 @@ impl Shared {
     }
 
     /// Sends the batch to the bucket's leader, and retries until every append has a definite result or the deadline
-    /// passes.
+    /// passes. The steps of a retry are boxed, because each batch allocates this future.
     async fn see_through(self: &Arc<Self>, mut forwarded: ForwardedAppend) {
         let io = &self.io;
         let leader = self.who_plans(forwarded.bucket_id);
@@ -237,11 +237,11 @@ impl Shared {
             }
             // Skip the wait if the leader has already changed.
             if failed.is_none() || failed == self.replicas.leader(forwarded.bucket_id) {
-                self.wait_for_change(&forwarded).await;
+                Box::pin(self.wait_for_change(&forwarded)).await;
             }
             let Some(leader @ (node, term)) = self.who_plans(forwarded.bucket_id) else { continue };
             if forwarded.was_sent && forwarded.looked_back != Some(leader) {
-                if !self.look_back(&mut forwarded, node, term).await {
+                if !Box::pin(self.look_back(&mut forwarded, node, term)).await {
                     continue;
                 }
                 forwarded.looked_back = Some(leader);

@@ -20,7 +20,7 @@ use sierradb::replica::LogStart;
 use sierradb_io::{Clock, ClusterLink, Fut, Io, Mono, Shutdown, mutant, mutant_flag, site};
 use tokio::sync::oneshot;
 
-use crate::knobs::FETCH_BYTES;
+use crate::knobs::{FETCH_BYTES, LARGE_ROUND_ENTRIES};
 use crate::limits::{BLOCKED_TICKS, FEW_ENTRIES, STUCK_TICKS, TICK, UNFIT_TICKS};
 use crate::membership::ids::{index_of, node_of};
 use crate::read::committed::Reads;
@@ -29,6 +29,7 @@ use crate::replication::fetches::{Fetched, Fetches};
 use crate::replication::handle::{ReplicaHandle, Status};
 use crate::replication::leader_check::{LeaderCheck, Verification};
 use crate::replication::pace::Pace;
+use crate::replication::turn::Turn;
 use crate::rpc::outbox::Outbox;
 
 /// Copying to learners is throttled by a pause after each disk read. The read's own duration counts toward that pause,
@@ -61,6 +62,7 @@ pub(crate) struct Driver {
     /// The earliest time at which the copy rate limit allows the next disk read of entries for learners.
     next_copy: Mono,
     pace: Pace,
+    turn: Turn,
     deferred: DeferredAppends,
     check: LeaderCheck,
     /// After a failed read for another replica: the remaining ticks for which this leader is reported as blocked, and
@@ -109,6 +111,7 @@ impl Driver {
         io: Io,
         handle: Arc<ReplicaHandle>,
         link: Arc<dyn ClusterLink>,
+        turn: Turn,
         start: &LogStart,
         seed: u64,
     ) -> Self {
@@ -129,6 +132,7 @@ impl Driver {
         reads.answers_early = mutant_flag!(io, read_before_applied);
         Self {
             pace: Pace::new(io.clock().now(), io.knob(site!("replica.few"), FEW_ENTRIES, 0)),
+            turn,
             io,
             post: Outbox::new(link, group),
             handle,
@@ -169,6 +173,7 @@ impl Driver {
                     next_tick = (next_tick + TICK).max(io.clock().now());
                     tick = io.clock().sleep_until(next_tick);
                     self.pace.tick();
+                    self.turn.tick();
                     self.spare(None);
                     // Choose the successor before the Raft tick, which may reset the followers' `recent_active` flags.
                     let successor = self.replica.successor(&self.handle.short_voters());
@@ -199,6 +204,7 @@ impl Driver {
                     self.deferred.flush().iter().for_each(|deferred| self.post.add(deferred))
                 }
                 Event::Planned => {
+                    self.turn.stop_waiting();
                     let term = self.status.planning.unwrap_or_default();
                     let entries = self.handle.log.take_planned(term);
                     if let Some(last) = entries.last() {
@@ -345,22 +351,41 @@ impl Driver {
 
     async fn next_event(&mut self, stop: &Shutdown, tick: &mut Fut<'_, ()>) -> Event {
         let (log, clock) = (&self.handle.log, self.io.clock());
+        // A bucket without a leader causes no load, however long its entries stay uncommitted.
+        let open = if self.status.leadership.leader == 0 { 0 } else { self.replica.open_count() };
+        self.pace.set_other_load(self.turn.report_open(open));
         // Entries that arrive while a batch is being replicated wait for the next batch, which costs only one message
         // and one sync per node. They do not wait if few entries are in flight, because the load is then low and the
         // round trip may be long.
         let is_round_over = self.ordered == self.stored
-            && self.pace.is_few(self.replica.open_count())
+            && (self.turn.is_waiting() || self.pace.is_few(self.replica.open_count()))
             && !self.pace.is_awaiting();
         let is_planning = self.status.planning.is_some() && is_round_over;
         let company = if is_planning { self.pace.company(clock.now()) } else { None };
         let (count, until) = company.unzip();
+        if self.ordered == self.stored {
+            self.turn.release();
+        }
+        if !is_planning {
+            self.turn.stop_waiting();
+        }
+        let round = async {
+            if !self.turn.is_waiting() {
+                log.planned(count.unwrap_or(1)).await;
+            }
+            tokio::select! {
+            biased; // prefer a turn, which makes smaller rounds wait
+            () = self.turn.take() => {}
+            () = log.planned(LARGE_ROUND_ENTRIES.get()) => {}
+            }
+        };
         tokio::select! {
             biased; // ticks first, so that other work cannot starve heartbeats
             () = stop.cancelled() => Event::Stop,
             () = tick => Event::Tick,
             stored = log.stored(self.stored) => Event::Stored(stored),
             () = self.handle.came.notified() => Event::Came,
-            () = log.planned(count.unwrap_or(1)), if is_planning => Event::Planned,
+            () = round, if is_planning => Event::Planned,
             () = wait_until(clock, self.deferred.due()), if self.deferred.due().is_some() => Event::Due,
             () = wait_until(clock, until), if until.is_some() => Event::Alone,
             fetched = self.fetches.next() => Event::Fetched(fetched),

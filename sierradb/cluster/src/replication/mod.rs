@@ -2,8 +2,8 @@
 //!
 //! One [`driver`] task runs each replica, and the rest of the node reaches it through a [`handle`]; [`replicas`] holds
 //! the handles of all buckets. [`log_storage`] presents the log to the `raft` crate, and [`fetches`] reads older entries
-//! from disk. [`pace`] decides when a leader sends the next round. [`leader_check`] holds back a new leader's entries
-//! until the two logs have been compared.
+//! from disk. [`pace`] decides when a leader sends the next round, and [`turn`] limits how many leaders do so at once.
+//! [`leader_check`] holds back a new leader's entries until the two logs have been compared.
 //!
 //! # Invariant
 //!
@@ -16,3 +16,4 @@ pub(crate) mod leader_check;
 pub(crate) mod log_storage;
 pub(crate) mod pace;
 pub(crate) mod replicas;
+pub(crate) mod turn;

@@ -10,6 +10,8 @@
 //!   next append at once, and a batch that left before those appends arrive would be half empty. This wait lasts at
 //!   most [`GATHER_TIME`], and its target shrinks when the load drops.
 //!
+//! What counts as a few entries depends on the whole node, because its load can be spread thinly over many buckets.
+//!
 //! # Invariants
 //!
 //! - Under light load, nothing waits.
@@ -21,13 +23,15 @@ use std::time::Duration;
 
 use sierradb_io::Mono;
 
-use crate::limits::{COMPANY_LESS, GATHER_TIME};
+use crate::limits::{COMPANY_LESS, FEW_ENTRIES_IF_BUSY, GATHER_TIME};
 
 /// A leader's pacing state: the last batch of entries that it replicated, and which followers were slow.
 #[derive(Debug)]
 pub(crate) struct Pace {
     /// After replicating a batch of at most this many entries, the leader sends the next batch without waiting.
     few: u64,
+    /// Whether the node's other buckets have more than `few` uncommitted entries.
+    is_node_busy: bool,
     begun: Mono,
     /// The index of the last entry in the most recently replicated batch.
     last: u64,
@@ -51,6 +55,7 @@ impl Pace {
         let (count, gathers_until) = (0, None);
         Self {
             few,
+            is_node_busy: false,
             begun: now,
             last: 0,
             count,
@@ -76,7 +81,7 @@ impl Pace {
         self.slow.extend(std::mem::take(&mut self.behind));
         (self.begun, self.last, self.committed_in) = (now, last, None);
         (self.count, self.gathers_until) = (count, None);
-        self.waits = u64::try_from(count).unwrap_or(u64::MAX) > self.few;
+        self.waits = !self.is_few(u64::try_from(count).unwrap_or(u64::MAX));
         let spared = if self.waits { self.choose_spared(&others, turn) } else { None };
         self.behind = others.into_iter().filter(|other| Some(*other) != spared).collect();
         spared
@@ -132,7 +137,12 @@ impl Pace {
 
     /// Returns true if `open`, the number of uncommitted entries, is low enough for the leader to send the next batch.
     pub(crate) fn is_few(&self, open: u64) -> bool {
-        open <= self.few
+        open <= self.few && (!self.is_node_busy || open <= FEW_ENTRIES_IF_BUSY)
+    }
+
+    /// Records the number of uncommitted entries in the node's other buckets.
+    pub(crate) fn set_other_load(&mut self, open: u64) {
+        self.is_node_busy = open > self.few;
     }
 
     /// Returns true if the next batch should wait because a follower that is normally fast has not stored the last
@@ -206,6 +216,16 @@ mod tests {
         assert_eq!(pace.company(at(304)), Some((8, at(308))));
         pace.tick();
         assert_eq!(pace.company(at(305)), None);
+    }
+
+    #[test]
+    fn a_small_batch_is_paced_only_while_the_other_buckets_of_the_node_are_busy() {
+        for (other_load, count, is_paced) in [(8, 8, false), (9, 2, false), (9, 3, true)] {
+            let mut pace = Pace::new(at(0), FEW_ENTRIES);
+            pace.set_other_load(other_load);
+            assert_eq!(begin(&mut pace, 100, count).is_some(), is_paced);
+            assert_eq!(pace.company(at(101)).is_some(), is_paced);
+        }
     }
 
     #[test]
