@@ -76,6 +76,8 @@ impl<'a> Encoder<'a> {
         if self.total_len() == 0 {
             *self.out = value;
         } else {
+            // Grow once for the whole pipeline, instead of copying the earlier replies at each doubling.
+            self.out.reserve(self.room.saturating_sub(self.out.len()));
             self.put(&value);
         }
     }

@@ -175,5 +175,16 @@ fn firsts(places: &mut [EventLocation]) -> impl Iterator<Item = &mut EventLocati
 /// because it only limits the prefetch.
 fn touch_body(bytes: &Bytes) -> usize {
     let len = unverified_frame_len(bytes).unwrap_or(0).min(MAX_TOUCHED_BYTES);
-    bytes.iter().take(len).step_by(CACHE_LINE).map(|byte| usize::from(*byte)).sum()
+    touch(bytes, len)
+}
+
+/// Prefetches the first `len` bytes into the CPU cache. The caller must pass the result to `black_box`.
+pub(super) fn touch(bytes: &[u8], len: usize) -> usize {
+    bytes
+        .get(..len)
+        .unwrap_or(bytes)
+        .iter()
+        .step_by(CACHE_LINE)
+        .map(|byte| usize::from(*byte))
+        .sum()
 }

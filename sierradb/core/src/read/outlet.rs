@@ -3,10 +3,14 @@
 use smallvec::SmallVec;
 use tokio::task::yield_now;
 
+use super::ahead::touch;
 use super::visibility::Visibility;
 use crate::base::event::{Direction, EventRef, EventVisitor, ReadRange, Visited};
 use crate::base::knobs::{SCAN_CHUNK_EVENTS, SCAN_TURN_BYTES};
 use crate::cache::streams::Entry;
+
+/// The most bytes of a cached stream that are prefetched. The hardware prefetcher follows longer reads.
+const TOUCHED_ENTRY_BYTES: usize = 4 << 10;
 
 /// A non-empty range of versions or sequences, both ends included.
 #[derive(Clone, Copy)]
@@ -136,6 +140,10 @@ impl<'a> Outlet<'a> {
 
     /// Delivers the events of `window` from the stream cache `entry` to the visitor, until the scan reaches a limit.
     pub(super) fn push_cached(&mut self, entry: &Entry, window: Window) {
+        // Each event's position depends on the previous event, so decoding alone would miss the CPU cache once per event.
+        if window.len() > 1 {
+            std::hint::black_box(touch(entry.encoded_from(window.first), TOUCHED_ENTRY_BYTES));
+        }
         let events = entry.events(window.first..window.last + 1);
         match self.range.direction {
             Direction::Forward => self.push_all(events),

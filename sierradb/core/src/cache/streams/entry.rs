@@ -106,7 +106,7 @@ impl Entry {
     }
 
     /// The encoded events from `version` on.
-    pub(super) fn encoded_from(&self, version: u64) -> &[u8] {
+    pub(crate) fn encoded_from(&self, version: u64) -> &[u8] {
         let (held, mut rest) = (self.versions(), self.split().1);
         if version >= held.end {
             return &[];
