@@ -36,7 +36,9 @@ pub fn decode_request(body: &[u8]) -> bool {
         Content::AppendIf { conditions, transactions, .. } => {
             transactions::take_conditional(transactions, conditions).is_ok()
         }
-        Content::Read(Question::Search { search, .. }) => search.into_search().is_some(),
+        Content::Read(
+            Question::Search { search, .. } | Question::SearchWithTrimmed { search, .. },
+        ) => search.into_search().is_some(),
         Content::Appended(answers) => {
             let is_known = |refused: Refused| refused.into_error().is_some();
             answers.into_iter().filter_map(Result::err).all(is_known)

@@ -32,6 +32,7 @@ pub(super) const BUGS: &[Mutant] = &[
     servers(1, "unindexed_skipped", "a search skips the events that have no secondary index", 40),
     servers(1, "stale_index_used", "a search misses the events after a saved secondary index", 100),
     servers(1, "saved_tags_forgotten", "the tags of an unsealed segment are forgotten after a restart", 100),
+    servers(1, "saved_prefixes_forgotten", "the stream ids of an unsealed segment are forgotten after a restart", 100),
     servers(1, "tags_in_flight_unseen", "a condition does not see the tags of appends in flight", 20),
     servers(1, "repeat_checked_again", "the conditions of a repeated write are checked again", 20),
     servers(1, "other_key_counts", "a condition sees the events of other keys in its partition", 20),

@@ -27,7 +27,7 @@ use crate::start::NodeOptions;
 
 /// The inter-node protocol version, which determines the messages that a node understands. A release that adds a kind
 /// of message increments it. Releases that send no version are treated as version 0.
-const PROTOCOL: u32 = 2;
+const PROTOCOL: u32 = 3;
 
 /// The reason for refusing a peer temporarily, when this node could not yet save the details from the peer's greeting.
 pub(crate) const NOT_NOTED: &str = "NOT_NOTED";

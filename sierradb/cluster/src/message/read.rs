@@ -62,6 +62,12 @@ pub(crate) enum Question {
         bucket_id: u16,
         event_id: Uuid,
     },
+    /// Like `Search`, but includes trimmed events. Requires protocol version 3.
+    SearchWithTrimmed {
+        partition: u16,
+        search: WireSearch,
+        range: Range,
+    },
 }
 
 /// The wire form of a `ReadRange`.

@@ -231,7 +231,11 @@ impl Shared {
                 self.worded_for(node, &Question::EventIn { bucket_id, event_id })?
             }
             Question::Search { partition, range, .. } if !self.knows_filters(node)? => {
-                filtered::unfiltered(partition, range)
+                Question::Partition { partition, range: filtered::unfiltered(range) }
+            }
+            Question::SearchWithTrimmed { partition, range, .. } if self.protocol_of(node) < 3 => {
+                let range = filtered::unfiltered(range);
+                self.worded_for(node, &Question::WithTrimmed { partition, stream_id: None, range })?
             }
             Question::EventIn { event_id, .. } | Question::Places { event_id, .. }
                 if is_outdated() =>
@@ -392,7 +396,8 @@ impl Shared {
     /// Runs a forwarded read locally. It is never forwarded again.
     async fn find(&self, question: Question) -> Result<ReadReply, ReadError> {
         let with_trimmed =
-            matches!(question, Question::WithTrimmed { .. }).then(|| self.database.with_trimmed());
+            matches!(question, Question::WithTrimmed { .. } | Question::SearchWithTrimmed { .. })
+                .then(|| self.database.with_trimmed());
         let database = with_trimmed.as_ref().unwrap_or(&self.database);
         let stream = |id: bytes::Bytes| {
             StreamId::from_bytes(id).map_err(|error| ReadError::Damaged {
@@ -442,8 +447,10 @@ impl Shared {
                 let events = database.read_timed(partition, range.into()).await?.into_iter();
                 ReadReply::Timed(events.map(|(time_ns, event)| (time_ns, event.into())).collect())
             }
-            Question::Search { partition, search, range } => {
-                self.search_for_another(PartitionId::new(partition), search, range.into()).await?
+            Question::Search { partition, search, range }
+            | Question::SearchWithTrimmed { partition, search, range } => {
+                self.search_for_another(database, PartitionId::new(partition), search, range.into())
+                    .await?
             }
             Question::Version { partition, stream_id } => {
                 let partition = PartitionId::new(partition);

@@ -3,8 +3,8 @@
 //! An older release cannot search. It is asked for all events instead, and this node filters them.
 
 use sierradb::{
-    Direction, EventBatch, EventRef, EventVisitor, Matches, PartitionId, ReadError, ReadRange,
-    Search,
+    Database, Direction, EventBatch, EventRef, EventVisitor, Matches, PartitionId, ReadError,
+    ReadRange, Search,
 };
 use sierradb_io::site;
 
@@ -27,16 +27,43 @@ impl Node {
         search: &Search,
         range: ReadRange,
     ) -> Result<Matches, ReadError> {
+        self.search_any(partition, search, range, false).await
+    }
+
+    /// Like [`Self::search`], but includes trimmed events.
+    ///
+    /// # Errors
+    /// Fails like [`Self::search`].
+    pub async fn search_with_trimmed(
+        &self,
+        partition: PartitionId,
+        search: &Search,
+        range: ReadRange,
+    ) -> Result<Matches, ReadError> {
+        self.search_any(partition, search, range, true).await
+    }
+
+    async fn search_any(
+        &self,
+        partition: PartitionId,
+        search: &Search,
+        range: ReadRange,
+        shows_trimmed: bool,
+    ) -> Result<Matches, ReadError> {
         let shared = &self.shared;
+        let with_trimmed = shows_trimmed.then(|| shared.database.with_trimmed());
+        let database = with_trimmed.as_ref().unwrap_or(&shared.database);
         let here = match self.catch_up(partition).await {
-            Ok(()) => shared.database.search(partition, search, range).await,
+            Ok(()) => database.search(partition, search, range).await,
             Err(error) => Err(error),
         };
         let Err(error) = here else { return here };
-        let question = Question::Search {
-            partition: partition.get(),
-            search: search.into(),
-            range: range.into(),
+        let question = {
+            let (partition, search, range) = (partition.get(), search.into(), range.into());
+            match shows_trimmed {
+                true => Question::SearchWithTrimmed { partition, search, range },
+                false => Question::Search { partition, search, range },
+            }
         };
         match shared.ask_others(partition, question).await {
             Some(ReadReply::Matches { events, next, has_more, trimmed }) => {
@@ -62,6 +89,7 @@ impl Shared {
     /// only the start of the range.
     pub(super) async fn search_for_another(
         &self,
+        database: &Database,
         partition: PartitionId,
         search: WireSearch,
         range: ReadRange,
@@ -70,14 +98,14 @@ impl Shared {
             return Ok(ReadReply::Failed("the search exceeds a limit".to_owned()));
         };
         self.caught_up(partition, false).await?;
-        let whole = self.database.search(partition, &search, range);
+        let whole = database.search(partition, &search, range);
         let matches = match self.io.timeout(READ_WITHIN, whole).await {
             Some(matches) => matches?,
             None => {
                 self.io.mark(site!("search.cut_by_time"));
                 let end = range.end.min(range.start.saturating_add(SLOW_SEARCH_EVENTS - 1));
                 let start = ReadRange { end, ..range };
-                let mut matches = self.database.search(partition, &search, start).await?;
+                let mut matches = database.search(partition, &search, start).await?;
                 matches.has_more |= end < range.end && matches.next > end;
                 matches
             }
@@ -88,15 +116,15 @@ impl Shared {
     }
 }
 
-/// Returns the unfiltered read that replaces a search of `range` on a node of an older release.
-pub(super) fn unfiltered(partition: u16, range: Range) -> Question {
+/// Returns the range of the unfiltered read that replaces a search of `range` on a node of an older release.
+pub(super) fn unfiltered(range: Range) -> Range {
     let range = ReadRange {
         direction: Direction::Forward,
         max_events: UNFILTERED_EVENTS.get(),
         max_bytes: UNFILTERED_BYTES.get(),
         ..range.into()
     };
-    Question::Partition { partition, range: range.into() }
+    range.into()
 }
 
 /// Collects the events that match a search, until the event count or byte limit of `range` is reached.

@@ -40,6 +40,9 @@ sierradb_io::knobs! {
     /// cheaper than another index lookup.
     SEARCH_GAP_EVENTS: u64 = 4, least 1;
 
+    /// Where at most one in this many events is a candidate, a search reads single frames instead of whole blocks.
+    SEARCH_SCATTER_FACTOR: u64 = 32, least 2;
+
     /// A search by partition key also consults the stream whose id that key is derived from. This is the number of that
     /// stream's sequences to fetch per index lookup.
     SEARCH_OWN_STREAM_EVENTS: usize = 32, least 2;

@@ -37,7 +37,7 @@ impl Bucket {
             )
             .await
             {
-                Err(error) if self.is_mended(&error, &mut attempts).await => {}
+                Err(error) if Box::pin(self.is_mended(&error, &mut attempts)).await => {}
                 outcome => return outcome,
             }
         }

@@ -14,8 +14,8 @@ use crate::base::hash::{Term, check_word, event_id_hash, term_hash};
 use crate::base::recompute::LoggedEvent;
 use crate::index::lookup::{LiveSegment, Segments, live_hash};
 use crate::index::memory::live::{EventAt, LiveIndex};
-use crate::index::secondary::rows::RowQuery;
-use crate::index::secondary::terms::{category_of, class_hash};
+use crate::index::secondary::rows::{PrefixQuery, RowQuery};
+use crate::index::secondary::terms::class_hash;
 
 impl Bucket {
     pub(super) fn recompute(&self, probe: &dyn Probe, site: Site) {
@@ -52,10 +52,9 @@ impl Bucket {
             if !index.sequences(partition).contains(&sequence) {
                 continue;
             }
-            let category = category_of(&event.stream_id).unwrap_or_default();
             let query = RowQuery {
                 names: vec![class_hash(seed, Term::Name, &event.name)],
-                categories: vec![class_hash(seed, Term::Category, category)],
+                prefixes: vec![PrefixQuery::new(seed, &event.stream_id)],
                 since_ns: event.timestamp_ns,
             };
             let has_row = index.by_rows(partition, &query, sequence).contains(&sequence);

@@ -11,7 +11,7 @@ use crate::index::file::page::{PAGE_LEN, PagePlace};
 use crate::index::file::run::Span;
 use crate::index::secondary::directory::Identity;
 use crate::index::secondary::file::{SecondaryFile, file_name};
-use crate::index::secondary::rows::RowQuery;
+use crate::index::secondary::rows::{PrefixQuery, RowQuery};
 
 /// The byte range in the footer page that identifies the file's source segments.
 const IDENTITY: std::ops::Range<usize> = 18..34;
@@ -36,7 +36,8 @@ pub async fn ask_secondary(io: &Io, dir: &Path, mut file: Vec<u8>) -> Option<usi
     let file = SecondaryFile::open(io.disk(), dir, span, identity, cache).await.ok()?;
     let mut succeeded = 0;
     for next in SEQUENCES {
-        let query = RowQuery { names: vec![0], ..RowQuery::default() };
+        let query =
+            RowQuery { names: vec![0], prefixes: vec![PrefixQuery::new(0, b"\0")], since_ns: 0 };
         for found in [file.by_term(0, 0, next).await, file.by_rows(0, &query, next).await]
             .into_iter()
             .flatten()
@@ -62,7 +63,7 @@ mod tests {
     fn mutated_secondary_index_is_rejected_or_its_lookups_still_advance() {
         let mut index = MemoryIndex::default();
         for sequence in 0..3_100 {
-            let classes = [Class { name: u32::from(sequence % 9 == 0), category: 0 }].into();
+            let classes = [Class { name: u32::from(sequence % 9 == 0), ..Class::default() }].into();
             index.push(
                 0,
                 sequence,

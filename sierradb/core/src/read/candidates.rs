@@ -16,7 +16,7 @@ use crate::base::knobs::SEARCH_TURN_WORK;
 use crate::base::search_query::Search;
 use crate::index::file::run::Span;
 use crate::index::lookup::SegmentSet;
-use crate::index::secondary::rows::{CHUNK_ROWS, RowQuery};
+use crate::index::secondary::rows::{CHUNK_ROWS, PrefixQuery, RowQuery};
 use crate::index::secondary::terms::{category_of, class_hash, may_be_default};
 
 /// The work budget of a search, and how much of it is spent.
@@ -104,7 +104,15 @@ impl<'a> Candidates<'a> {
             selectors => selectors,
         };
         let probes = |selector: &Selector| {
-            let rows = row_query(seed, selector, search.since_ns());
+            let mut rows = row_query(seed, selector, search.since_ns());
+            // A partial category may rule out little. Reading the events of one key once is then cheaper than a lookup
+            // for each of many conditions.
+            if search.key().is_some()
+                && selectors.len() > 1
+                && selector.prefixes.iter().any(|it| category_of(it).is_none())
+            {
+                rows.prefixes.clear();
+            }
             let rows = (rows != RowQuery::default()).then(|| Probe::new(Question::Rows(rows)));
             selector.tags.iter().map(|tag| term(Term::Tag, tag)).chain(rows).collect()
         };
@@ -160,11 +168,8 @@ impl<'a> Candidates<'a> {
 
 fn row_query(seed: u64, selector: &Selector, since_ns: u64) -> RowQuery {
     let names = selector.names.iter().map(|name| class_hash(seed, Term::Name, name)).collect();
-    // A stream prefix without a separator does not determine a category, so it disables filtering by category.
-    let category =
-        |prefix: &bytes::Bytes| Some(class_hash(seed, Term::Category, category_of(prefix)?));
-    let categories: Option<Vec<_>> = selector.prefixes.iter().map(category).collect();
-    RowQuery { names, categories: categories.unwrap_or_default(), since_ns }
+    let prefixes = selector.prefixes.iter().map(|it| PrefixQuery::new(seed, it)).collect();
+    RowQuery { names, prefixes, since_ns }
 }
 
 enum Question {
@@ -231,9 +236,12 @@ impl Question {
             }
             let Some(file) = files.get(&sealed, span).await else { continue };
             let found = match self {
-                Self::Term(hash) => file.by_term(partition, *hash, position).await,
+                Self::Term(hash) => Box::pin(file.by_term(partition, *hash, position)).await,
                 Self::Rows(query) => {
-                    let found = file.by_rows(partition, query, position).await;
+                    if !query.prefixes.is_empty() && file.lacks_id_ranges() {
+                        files.request_upgrade(span);
+                    }
+                    let found = Box::pin(file.by_rows(partition, query, position)).await;
                     let is_missed = |it: &Range<u64>| {
                         bugs.misses_chunk_end.is_on() && it.end == entry.sequences().end
                     };

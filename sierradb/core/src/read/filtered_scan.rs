@@ -6,11 +6,14 @@ use std::ops::Range;
 use sierradb_protocol::PartitionId;
 
 use super::candidates::{Candidates, Step, Work};
-use super::scan::visit_partition;
+use super::pick::Source;
+use super::scan::scan;
 use super::visibility::Visibility;
 use crate::base::error::ReadError;
 use crate::base::event::{EventRef, EventVisitor, ReadRange};
-use crate::base::knobs::{SCAN_CHUNK_EVENTS, SCAN_TURN_BYTES, SEARCH_GAP_EVENTS};
+use crate::base::knobs::{
+    SCAN_CHUNK_EVENTS, SCAN_TURN_BYTES, SEARCH_GAP_EVENTS, SEARCH_SCATTER_FACTOR,
+};
 use crate::base::limits::SEARCH_UNIT_BYTES;
 use crate::base::search_query::{Matches, Search};
 use crate::index::lookup::SegmentSet;
@@ -47,8 +50,26 @@ pub(crate) async fn search(
     while found.matches.next < end && !found.is_full && !work.is_spent() {
         let (run, after) =
             next_run(&mut candidates, found.matches.next..end, run_events as u64, &mut work).await;
+        let covered = after - found.matches.next;
+        let is_scattered = covered / SEARCH_SCATTER_FACTOR.get() >= run.end - run.start;
         found.matches.next = run.start;
-        match read_run(segment_set, partition, visibility, run.end, &mut found, &mut work).await {
+        // The read is boxed, because each level of a search copies its future, even if there is no candidate.
+        let read = match run.is_empty() {
+            true => Ok(()),
+            false => {
+                Box::pin(read_run(
+                    segment_set,
+                    partition,
+                    visibility,
+                    run.end,
+                    is_scattered,
+                    &mut found,
+                    &mut work,
+                ))
+                .await
+            }
+        };
+        match read {
             Ok(()) if found.matches.next == run.end => found.matches.next = after,
             Err(error) if found.matches.next == first => return Err(error),
             Ok(()) | Err(_) => break,
@@ -99,13 +120,23 @@ async fn read_run(
     partition: PartitionId,
     visibility: &Visibility,
     end: u64,
+    is_scattered: bool,
     found: &mut Collector<'_>,
     work: &mut Work,
 ) -> Result<(), ReadError> {
     while found.matches.next < end {
         let part = ReadRange::from(found.matches.next, SCAN_CHUNK_EVENTS.get());
         let part = ReadRange { end: end - 1, max_bytes: SCAN_TURN_BYTES.get(), ..part };
-        let visited = visit_partition(segment_set, partition, part, visibility, found).await?;
+        let source = Source::Partition { partition: partition.get(), is_scattered };
+        let visited = scan(
+            segment_set,
+            source,
+            segment_set.end_of_partition(partition),
+            part,
+            visibility,
+            found,
+        )
+        .await?;
         if !visited.has_more && !found.is_full {
             found.matches.next = end; // the last events may be trimmed
         }

@@ -18,7 +18,18 @@ use crate::segment::frame::Frame;
 #[derive(Clone, Copy)]
 pub(crate) enum Source<'a> {
     Stream(&'a Wanted<'a>),
-    Partition { partition: u16 },
+    Partition {
+        partition: u16,
+        /// Whether the reader skips the events around these, so that whole blocks are not worth loading.
+        is_scattered: bool,
+    },
+}
+
+impl Source<'_> {
+    /// Whether only the wanted frames are read and cached, instead of their blocks.
+    pub(super) fn is_scattered(self) -> bool {
+        matches!(self, Self::Stream(_) | Self::Partition { is_scattered: true, .. })
+    }
 }
 
 /// The reason why none of a frame's events can be returned.
@@ -75,7 +86,7 @@ impl<'a> Picked<'a> {
 fn find<'a>(source: Source<'_>, opened: &'a OpenedFrame, position: u64) -> Option<EventKeys<'a>> {
     let header = &opened.frame.header;
     match source {
-        Source::Partition { partition } if partition == header.partition => {
+        Source::Partition { partition, .. } if partition == header.partition => {
             opened.event(u16::try_from(position.checked_sub(header.first_sequence)?).ok()?)
         }
         Source::Stream(&Wanted { partition, id, .. }) if partition == header.partition => {
@@ -123,7 +134,7 @@ impl<'a> Walked<'a> {
     fn keep(&mut self, source: Source<'_>, event: EventKeys<'a>) {
         let here = self.frame.header.partition;
         match source {
-            Source::Partition { partition } if partition == here => {}
+            Source::Partition { partition, .. } if partition == here => {}
             Source::Stream(&Wanted { partition, id, .. })
                 if partition == here && event.stream_id == id.as_bytes() =>
             {

@@ -46,11 +46,12 @@ pub(crate) async fn visit_partition(
     visitor: &mut dyn EventVisitor,
 ) -> Result<Visited, ReadError> {
     let end = segment_set.end_of_partition(partition);
-    let source = Source::Partition { partition: partition.get() };
+    let source = Source::Partition { partition: partition.get(), is_scattered: false };
     scan(segment_set, source, end, range, visibility, visitor).await
 }
 
-async fn scan(
+/// Visits the events of `source`, which ends before `next`. If it fails, no event was visited.
+pub(super) async fn scan(
     segment_set: &SegmentSet,
     source: Source<'_>,
     (next, damage): (u64, Option<Damage>),
@@ -164,7 +165,7 @@ async fn read_chunk(
         let mut left = frames.as_mut_slice();
         while !out.is_full {
             out.take_turn().await;
-            if let (Source::Stream(_), [EventLocation { bytes: None, .. }, ..]) = (source, &*left) {
+            if source.is_scattered() && matches!(left, [EventLocation { bytes: None, .. }, ..]) {
                 read_neighbours(file, left, keep).await;
             }
             let Some(first) = left.first_mut() else { break };
@@ -225,8 +226,10 @@ async fn places_of(
     let wanted = chunk.first..=chunk.last;
     let anchor = locate::anchor(&wanted, direction);
     let located = match source {
-        Source::Stream(stream) => locate::of_stream(segment_set, stream, wanted, direction).await?,
-        Source::Partition { partition } => {
+        Source::Stream(stream) => {
+            Box::pin(locate::of_stream(segment_set, stream, wanted, direction)).await?
+        }
+        Source::Partition { partition, .. } => {
             locate::of_partition(segment_set, partition, wanted, direction).await?
         }
     };
@@ -246,7 +249,7 @@ fn describe(source: Source<'_>) -> String {
         Source::Stream(Wanted { partition, id, .. }) => {
             format!("stream '{}' of partition {partition}", id.as_str())
         }
-        Source::Partition { partition } => format!("partition {partition}"),
+        Source::Partition { partition, .. } => format!("partition {partition}"),
     }
 }
 

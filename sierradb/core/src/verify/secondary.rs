@@ -68,9 +68,12 @@ async fn compare(io: &Io, dir: &Path, sealed: &Sealed, span: Span) -> Result<(),
     if let [segment] = &**sealed {
         let footer = segment.index.footer();
         // Corrupt frames are reported separately.
-        let Ok(index) = scan(&segment.file.raw, footer.used_len, footer.hash_seed).await else {
+        let Ok(mut index) = scan(&segment.file.raw, footer.used_len, footer.hash_seed).await else {
             return Ok(());
         };
+        if stored.lacks_id_ranges() {
+            index.drop_id_ranges();
+        }
         for pages in pages_of(&index, span, identity) {
             output.put(pages).await?;
         }

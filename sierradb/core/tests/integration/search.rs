@@ -17,7 +17,9 @@ use uuid::Uuid;
 const PARTITION: PartitionId = PartitionId::new(0);
 const DIR: &str = "/data/buckets/00000";
 const UNSEALED: &str = "/data/buckets/00000/unsealed.sdx";
-const KEYS: [&str; 3] = ["order-1", "school", "plain"];
+/// A stream id that is longer than the part which the secondary index knows.
+const SCHOOL: &str = "school_of_music_and_dance";
+const KEYS: [&str; 3] = ["order-1", SCHOOL, "plain"];
 
 struct Store {
     io: Io,
@@ -290,14 +292,14 @@ fn all_conditions_of_a_write_are_checked_in_one_pass() {
         store.fill(150, 3_000).await;
         store.settle().await;
         let end = store.all().await.len() as u64;
-        // A stream prefix without a category separator cannot use the secondary index.
+        // The secondary index cannot tell these prefixes from the stream `SCHOOL`.
         let unindexed = |nth: u64, from| Condition::Absent {
-            selector: Selector::new().prefix(format!("x{nth}")),
+            selector: Selector::new().prefix(format!("{SCHOOL}{nth}")),
             from,
         };
         let reads = async |conditions: Vec<Condition>| {
-            let (before, key) = (store.db.stats().cache.misses, key("school").uuid());
-            let write = Transaction::new(key, key, [event(before + 1, "school", 9)]).unwrap();
+            let (before, key) = (store.db.stats().cache.misses, key(SCHOOL).uuid());
+            let write = Transaction::new(key, key, [event(before + 1, SCHOOL, 9)]).unwrap();
             store.db.append_events(write.with_conditions(&conditions).unwrap()).await.unwrap();
             store.db.stats().cache.misses - before
         };
@@ -321,9 +323,10 @@ fn append_fails_with_a_slow_conditions_error_if_its_condition_check_times_out() 
         let mut store = Store::open(&host, 1).await;
         store.fill(60, 3_000).await;
         store.settle().await;
-        let key = key("school").uuid();
-        let write = |id| Transaction::new(key, key, [event(id, "school", 9)]).unwrap();
-        let unindexed = [Condition::Absent { selector: Selector::new().prefix("x"), from: 0 }];
+        let key = key(SCHOOL).uuid();
+        let write = |id| Transaction::new(key, key, [event(id, SCHOOL, 9)]).unwrap();
+        let unindexed =
+            [Condition::Absent { selector: Selector::new().prefix(format!("{SCHOOL}x")), from: 0 }];
         host.inject(Fault::Stall(Duration::from_secs(20)));
         let (checked, behind) = tokio::join!(
             store.db.append_events(write(1).with_conditions(&unindexed).unwrap()),
@@ -373,6 +376,22 @@ fn search_for_a_rare_name_tag_or_key_does_not_scan_the_log() {
             store.reads(&Search::new(Selector::new().name("Rare"))).await <= 4,
             "other segments lack the name"
         );
+    });
+}
+
+#[test]
+fn search_for_a_rare_prefix_does_not_scan_the_log() {
+    run(4, |host| async move {
+        let mut store = Store::open(&host, 1).await;
+        store.db.append_events(claim(1, "ada")).await.unwrap();
+        store.fill(100, 3_000).await;
+        store.settle().await;
+        for (prefix, expected) in [("u", &[0][..]), ("user-1", &[0]), ("order-2", &[]), ("d", &[])]
+        {
+            let search = Search::new(Selector::new().prefix(prefix));
+            assert_eq!(store.found(&search, ReadRange::from(0, 9)).await.unwrap(), expected);
+            assert!(store.reads(&search).await <= 4 * expected.len() as u64, "{prefix}");
+        }
     });
 }
 

@@ -93,6 +93,10 @@ sierradb_io::knobs! {
     /// Bytes written to a long reply before its task yields: about 0.1 ms of work.
     PAGE_TURN_BYTES: usize = 64 << 10, least 256;
 
+    /// How long a filtered read searches partitions before it yields. A yield costs more than searching a partition
+    /// without matches.
+    SEARCH_TURN_MICROS: u64 = 200, least 0;
+
     /// Events that `ESTREAMS` reads between checks of its limits.
     LIST_BATCH_EVENTS: usize = 4_096, least 32;
 

@@ -436,6 +436,19 @@ impl Store {
         Box::pin(node.search(partition, search, range)).await
     }
 
+    /// A linearizable search that includes trimmed events.
+    pub(crate) async fn search_with_trimmed(
+        &self,
+        partition: PartitionId,
+        search: &Search,
+        range: ReadRange,
+    ) -> Result<Matches, ReadError> {
+        match &self.node {
+            Some(node) => Box::pin(node.search_with_trimmed(partition, search, range)).await,
+            None => Box::pin(self.database.with_trimmed().search(partition, search, range)).await,
+        }
+    }
+
     /// Counts the trimmed events among `sequences`. The result does not depend on `search`, which only saves reading.
     pub(crate) async fn count_trimmed(
         &self,

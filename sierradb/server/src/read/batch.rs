@@ -43,7 +43,7 @@ pub(crate) async fn find_on(
 ) -> Result<SourceBatch, ReadError> {
     let range = ReadRange { max_bytes, ..ReadRange::from(source.next, max_events) };
     let Some(search) = search else {
-        let batch = read_on(&reader.database, source, max_events, max_bytes).await?;
+        let batch = Box::pin(read_on(&reader.database, source, max_events, max_bytes)).await?;
         let (batch, next) = if batch.events.is_empty() && reader.database.may_have_trims() {
             Box::pin(pass_trimmed_end(&reader.database, source, range, batch)).await?
         } else {
@@ -57,7 +57,7 @@ pub(crate) async fn find_on(
     };
 
     let Matches { events, next, has_more, trimmed, .. } =
-        Box::pin(search_partition(reader, source.partition, search, range)).await?;
+        search_partition(reader, source.partition, search, range).await?;
     Ok(SourceBatch { events, next, has_more, trimmed })
 }
 

@@ -1,7 +1,11 @@
-//! Collects the streams for ESTREAMS by scanning partitions for events of version 0.
+//! Collects the streams for ESTREAMS by scanning partitions for events of version 0. With a prefix it searches them,
+//! so that the secondary index can skip other streams.
 
 use bytes::{Bytes, BytesMut};
-use sierradb::{EventRef, EventVisitor, ReadRange, Subject};
+use sierradb::{
+    EventBatch, EventRef, EventVisitor, Filter, Matches, ReadError, ReadRange, Search, Selector,
+    Subject,
+};
 use sierradb_io::{MutantFlag, mutant, mutant_flag};
 use sierradb_net::{Dialect, Encoder};
 use sierradb_protocol::command::EStreams;
@@ -9,9 +13,9 @@ use sierradb_protocol::reply::{write_listed_stream, write_stream_page_head};
 use sierradb_protocol::{Cursor, PartitionId, Refusal};
 
 use super::cursor::{refuse_ahead, sources_at};
-use super::plan::Reader;
+use super::plan::{Reader, SearchTime};
 use crate::base::errors;
-use crate::base::knobs::LIST_BATCH_EVENTS;
+use crate::base::knobs::{LIST_BATCH_EVENTS, SUBSCRIPTION_BATCH_BYTES};
 use crate::base::limits::LIST_SCANNED_BYTES;
 use crate::read::page::Page;
 
@@ -50,6 +54,32 @@ impl<'a> Listing<'a> {
     fn is_full(&self) -> bool {
         *self.found >= self.max
     }
+
+    /// Lists the streams among the next events of a partition. Returns whether the partition has more events.
+    async fn read(
+        &mut self,
+        reader: &Reader,
+        partition: PartitionId,
+        search: Option<&Search>,
+    ) -> Result<bool, ReadError> {
+        let (store, range) =
+            (&reader.database, ReadRange::from(self.next, LIST_BATCH_EVENTS.get()));
+        let Some(search) = search else {
+            return Ok(store
+                .visit_with_trimmed(partition, &Subject::Partition, range, self)
+                .await?
+                .has_more);
+        };
+        let range = ReadRange { max_bytes: SUBSCRIPTION_BATCH_BYTES.get(), ..range };
+        let Matches { events, next, has_more, .. } =
+            store.search_with_trimmed(partition, search, range).await?;
+        EventBatch { events, has_more }.show(self);
+        if !self.is_full() {
+            self.next = self.next.max(next);
+        }
+        tokio::task::yield_now().await;
+        Ok(has_more)
+    }
 }
 
 impl EventVisitor for Listing<'_> {
@@ -86,6 +116,14 @@ pub(crate) async fn list(
     refuse_ahead(reader, &sources).await?;
     let mut next: Vec<u64> = sources.iter().map(|source| source.next).collect();
     let prefix = command.prefix.clone().filter(|_| !mutant!(reader.io, prefix_ignored));
+    // A prefix that no filter accepts, such as half a UTF-8 character, cannot be sent to other nodes as a search.
+    let selector = prefix
+        .as_deref()
+        .and_then(|it| str::from_utf8(it).ok())
+        .map(|it| Selector::new().prefix(it))
+        .filter(|it| it.check().is_ok());
+    let search = selector.map(|it| Search::new(Filter::from(it).without_payload()));
+    let mut time = search.as_ref().map(|_| SearchTime::start(&reader.io));
     let mut listing = Listing::new(prefix.unwrap_or_default(), count, &mut page);
     listing.passes_over = mutant_flag!(reader.io, listed_stream_lost);
     let mut cut = None;
@@ -93,20 +131,19 @@ pub(crate) async fn list(
         let partition = PartitionId::new(u16::try_from(turn).unwrap_or(u16::MAX));
         loop {
             listing.next = *next;
-            let range = ReadRange::from(*next, LIST_BATCH_EVENTS.get());
-            let read = reader
-                .database
-                .visit_with_trimmed(partition, &Subject::Partition, range, &mut listing)
-                .await;
-            let has_more = match read {
-                Ok(read) => read.has_more,
+            let has_more = match listing.read(reader, partition, search.as_ref()).await {
+                Ok(has_more) => has_more,
                 Err(error) => {
                     cut.get_or_insert((turn, error));
+                    // Each page begins with the failed partition, whose timeout must not leave the others no time.
+                    time = time.map(|_| SearchTime::start(&reader.io));
                     break;
                 }
             };
             *next = listing.next;
-            if listing.is_full() || (has_more && listing.scanned_bytes > LIST_SCANNED_BYTES) {
+            let is_long = listing.scanned_bytes > LIST_SCANNED_BYTES
+                || time.is_some_and(|it| it.is_over(&reader.io));
+            if listing.is_full() || (has_more && is_long) {
                 listing.stopped_at = Some(turn);
                 break;
             }

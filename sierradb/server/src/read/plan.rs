@@ -11,6 +11,7 @@ use sierradb_protocol::command::{AllStart, ReadSources};
 use uuid::Uuid;
 
 use crate::base::filters::HeldSearch;
+use crate::base::knobs::SEARCH_TURN_MICROS;
 use crate::base::limits::SEARCH_TIME_MS;
 use crate::base::metrics::Metrics;
 use crate::data::store::Store;
@@ -67,12 +68,22 @@ pub(crate) enum Start {
 pub(super) struct SearchTime {
     started: Mono,
     limit: Duration,
+    yielded: Mono,
 }
 
 impl SearchTime {
     pub(super) fn start(io: &Io) -> Self {
         let limit = Duration::from_millis(io.knob(site!("search.time_ms"), SEARCH_TIME_MS, 0));
-        Self { started: io.clock().now(), limit }
+        let started = io.clock().now();
+        Self { started, limit, yielded: started }
+    }
+
+    /// Yields to other tasks if the search has run for `SEARCH_TURN_MICROS` since it last did so.
+    pub(super) async fn take_turn(&mut self, io: &Io) {
+        if io.clock().now().since(self.yielded) >= Duration::from_micros(SEARCH_TURN_MICROS.get()) {
+            tokio::task::yield_now().await;
+            self.yielded = io.clock().now();
+        }
     }
 
     pub(super) fn is_over(self, io: &Io) -> bool {

@@ -150,7 +150,7 @@ impl Pull<'_> {
     async fn gather(&mut self, sources: &mut Sources, end_of: impl Fn(PartitionId) -> u64) {
         let Self { reader, plan, meter, page } = self;
         let search = plan.search.as_deref();
-        let time = search.map(|_| SearchTime::start(&reader.io));
+        let mut time = search.map(|_| SearchTime::start(&reader.io));
         let mut events_left = usize::try_from(plan.count).unwrap_or(usize::MAX);
         // Allow at least one byte, so that the loop runs once and returns the first event whatever its size.
         let mut bytes_left = plan.max_bytes.max(1);
@@ -194,10 +194,9 @@ impl Pull<'_> {
             }
             page.add(&batch.events);
             drop(batch);
-            match search {
-                // Always yield after a search step, which can take a long time even if it finds no events.
-                Some(_) => tokio::task::yield_now().await,
-                None => page.take_turn().await,
+            page.take_turn().await;
+            if let Some(time) = &mut time {
+                time.take_turn(&reader.io).await;
             }
             // Check the time limit after the read, so that every request makes progress.
             if time.is_some_and(|time| time.is_over(&reader.io)) {
@@ -268,8 +267,11 @@ async fn look_for_cuts(reader: &Reader, sources: &mut Sources) {
     let (store, feed) = (&reader.database, reader.database.local().watch_all());
     let mut ended = Vec::new();
     for (nth, source) in sources.iter().enumerate() {
-        // In a cluster, `learn_ends` has just checked the ends of the partitions.
-        let is_checked = store.node().is_some() && source.subject == Subject::Partition;
+        // Looking up the end of a partition fails after corruption too. In a cluster, `learn_ends` has just done that.
+        let is_checked = source.subject == Subject::Partition
+            && (store.node().is_some()
+                || !store.may_have_removals()
+                    && store.local().partition_sequence(source.partition).is_ok());
         if !is_checked && !source.is_cut() && !source.is_behind(feed.watermark(source.partition)) {
             ended.push((source.partition, (nth, source.clone())));
         }

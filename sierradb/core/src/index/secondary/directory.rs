@@ -2,6 +2,7 @@
 //!
 //! The directory has four lists, each after its length (u32): the names and the categories (hash u32, code u8), the
 //! partitions (id u16, first and next sequence u64, first chunk u32), and the key of the last posting of each page.
+//! Version 2 adds a fifth list, the ranges of stream ids. A file without ranges, such as a merged one, has version 1.
 //!
 //! The footer is the last page: `SIERRSDX`, the version (u16), the identity of the segments (u128), and the extents of the
 //! postings, the rows and the directory.
@@ -12,6 +13,7 @@ use std::sync::Arc;
 
 use xxhash_rust::xxh3::Xxh3;
 
+use super::id_ranges::IdRange;
 use super::postings::{KEY_LEN, PostingKey, SEQUENCE_MASK};
 use super::rows::Codes;
 use crate::checkpoint::delta::LogPosition;
@@ -20,7 +22,7 @@ use crate::index::file::page::{Extent, take};
 use crate::index::lookup::SealedSegment;
 
 const MAGIC: [u8; 8] = *b"SIERRSDX";
-const VERSION: u16 = 1;
+const LATEST_VERSION: u16 = 2;
 
 /// A fingerprint of the segments that a secondary index file was built from, used to detect a stale file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -63,6 +65,7 @@ impl Identity {
 /// The last page of a secondary index file, which identifies the indexed segments and locates the file's sections.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct SecondaryFooter {
+    pub(super) version: u16,
     pub(super) identity: Identity,
     pub(super) postings: Extent,
     pub(super) rows: Extent,
@@ -72,7 +75,7 @@ pub(crate) struct SecondaryFooter {
 impl SecondaryFooter {
     pub(super) fn encode(&self) -> Vec<u8> {
         let mut out = MAGIC.to_vec();
-        out.extend(VERSION.to_le_bytes());
+        out.extend(self.version.to_le_bytes());
         out.extend(self.identity.to_le_bytes());
         [self.postings, self.rows, self.directory].into_iter().for_each(|it| it.encode(&mut out));
         out
@@ -81,14 +84,21 @@ impl SecondaryFooter {
     /// Decodes the footer in page number `page`. The sections must fill the pages before it.
     pub(crate) fn decode(mut bytes: &[u8], page: u32) -> Option<Self> {
         let bytes = &mut bytes;
-        let is_known = take(bytes)? == MAGIC && take(bytes)? == VERSION.to_le_bytes();
+        let (magic, version) = (take(bytes)?, u16::from_le_bytes(take(bytes)?));
+        let is_known = magic == MAGIC && (1..=LATEST_VERSION).contains(&version);
         let identity = Identity(u128::from_le_bytes(take(bytes)?));
         let (postings, rows) = (Extent::decode(bytes)?, Extent::decode(bytes)?);
         let directory = Extent::decode(bytes)?;
         let end = [postings, rows, directory].into_iter().try_fold(0, |end, extent| {
             extent.first_page.checked_add(extent.pages).filter(|_| extent.first_page == end)
         });
-        (is_known && end == Some(page)).then_some(Self { identity, postings, rows, directory })
+        (is_known && end == Some(page)).then_some(Self {
+            version,
+            identity,
+            postings,
+            rows,
+            directory,
+        })
     }
 }
 
@@ -110,6 +120,11 @@ pub(crate) struct Directory {
 }
 
 impl Directory {
+    /// Returns the oldest format version that can hold this directory.
+    pub(super) fn version(&self) -> u16 {
+        if self.codes.id_ranges.is_empty() { 1 } else { LATEST_VERSION }
+    }
+
     pub(super) fn encode(&self) -> Vec<u8> {
         let length = |len: usize| u32::try_from(len).unwrap_or(u32::MAX).to_le_bytes();
         let mut out = Vec::new();
@@ -128,6 +143,10 @@ impl Directory {
         }
         out.extend(length(self.fences.len()));
         self.fences.iter().for_each(|fence| fence.encode(&mut out));
+        if let ranges @ [_, ..] = self.codes.id_ranges.0.as_slice() {
+            out.extend(length(ranges.len()));
+            ranges.iter().for_each(|range| range.encode(&mut out));
+        }
         out
     }
 
@@ -145,6 +164,9 @@ impl Directory {
             (covered.sequences.end <= SEQUENCE_MASK).then_some((partition, covered))
         })?;
         let fences = list(bytes, |it| Some(PostingKey::decode(&take::<KEY_LEN>(it)?)))?;
+        if !bytes.is_empty() {
+            codes.id_ranges.0 = list(bytes, IdRange::decode)?;
+        }
         bytes.is_empty().then_some(Self { codes, partitions, fences })
     }
 }

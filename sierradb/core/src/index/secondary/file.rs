@@ -143,6 +143,11 @@ impl SecondaryFile {
         covered.map(|it| (it.sequences.clone(), it.first_chunk)).ok_or(missing)
     }
 
+    /// Whether the file indexes events without their [ranges of stream ids](super::id_ranges), as version 1 does.
+    pub(crate) fn lacks_id_ranges(&self) -> bool {
+        self.footer.rows.pages > 0 && self.directory.codes.id_ranges.is_empty()
+    }
+
     pub(crate) fn postings_bytes(&self) -> u64 {
         u64::from(self.footer.postings.pages) * PAGE_LEN as u64
     }

@@ -46,6 +46,8 @@ struct FileCacheState {
     open: BTreeMap<Span, (Arc<SecondaryFile>, u64)>,
     uses: u64,
     missing: BTreeSet<Span>,
+    /// The files of an older version that are to be rebuilt. Readers use them until then.
+    upgrades: BTreeSet<Span>,
     /// Index files that a redaction has deleted, keyed by segment. Each is kept open so that its replacement can be
     /// derived from it without scanning the segment.
     outdated: BTreeMap<u64, Outdated>,
@@ -99,7 +101,7 @@ impl SecondaryFiles {
     }
 
     /// Returns the segment ranges of the missing index files that can be built now. Merges come first, because they are
-    /// quick, followed by single segments from newest to oldest.
+    /// quick, followed by single segments from newest to oldest, and then by upgrades.
     pub(crate) fn due(&self, last_sealed: u64) -> Vec<Span> {
         let (mut due, mut wanted, mut next) = (Vec::new(), Vec::new(), 1);
         while let Some(widest) = self.spans_around(next, last_sealed).next() {
@@ -116,6 +118,7 @@ impl SecondaryFiles {
             wanted.extend(self.parts_of(span));
         }
         due.extend((1..=last_sealed).rev().map(Span::single).filter(|span| !self.has(*span)));
+        due.extend(self.state().upgrades.iter().rev());
         due
     }
 
@@ -199,6 +202,13 @@ impl SecondaryFiles {
         self.wake.notify_waiters();
     }
 
+    /// Has the file for `span` rebuilt in the current version.
+    pub(crate) fn request_upgrade(&self, span: Span) {
+        if self.state().upgrades.insert(span) {
+            self.wake.notify_waiters();
+        }
+    }
+
     /// Whether the file for `span` exists and no reader has found it unusable.
     pub(crate) fn has(&self, span: Span) -> bool {
         let state = self.state();
@@ -223,6 +233,7 @@ impl SecondaryFiles {
         let closed = {
             let mut state = self.state();
             state.missing.remove(&span);
+            state.upgrades.remove(&span);
             if exists {
                 state.stored.insert(span);
             } else {

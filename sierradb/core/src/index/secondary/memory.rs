@@ -53,6 +53,11 @@ impl MemoryIndex {
         }
     }
 
+    /// Reduces the index to what a file of version 1 holds. No transaction may be added afterwards.
+    pub(crate) fn drop_id_ranges(&mut self) {
+        self.codes.id_ranges.0.clear();
+    }
+
     fn post(&mut self, hash: u64, sequence: u64) {
         let mut count = 1;
         if let Some(before) = sequence.checked_sub(1).map(|it| PostingKey::new(hash, it))

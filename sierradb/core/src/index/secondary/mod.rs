@@ -4,6 +4,7 @@
 //! # How it works
 //! - `terms` extracts the hashes of these values from a transaction.
 //! - `rows` has 14 bits per event for its name and category, and the newest timestamp of each chunk of rows.
+//! - `id_ranges` summarizes the stream ids of a segment, to find the categories that can have a prefix.
 //! - `postings` lists the sequences of each tag and of each chosen partition key.
 //! - `memory` holds the rows and postings of one segment, and `scan` builds them from the log.
 //! - `live` is the index of an unsealed segment, which commits extend. `unsealed` saves it for the next startup.
@@ -22,6 +23,7 @@ pub(crate) mod builds;
 pub(crate) mod directory;
 pub(crate) mod file;
 pub(crate) mod files;
+pub(crate) mod id_ranges;
 pub(crate) mod live;
 pub(crate) mod memory;
 pub(crate) mod postings;

@@ -5,7 +5,9 @@
 
 use std::ops::Range;
 
-use super::terms::Class;
+use super::id_ranges::{IdKey, IdRanges};
+use super::terms::{Class, category_of, class_hash};
+use crate::base::hash::Term;
 
 /// The number of rows (one per event) in a chunk, chosen so that eight chunks fill a page.
 pub(crate) const CHUNK_ROWS: usize = 284;
@@ -88,36 +90,61 @@ impl CodeSet {
 pub(crate) struct Codes {
     pub(crate) names: Dictionary<NAME_CODES>,
     pub(crate) categories: Dictionary<CATEGORY_CODES>,
+    pub(crate) id_ranges: IdRanges,
 }
 
 impl Codes {
     /// Returns an event's name and category codes packed into a 14-bit row, assigning new codes if needed.
     pub(crate) fn add(&mut self, class: Class) -> u32 {
-        self.names.add(class.name) | self.categories.add(class.category) << NAME_BITS
+        let category = self.categories.add(class.category);
+        self.id_ranges.add(class.stream, category);
+        self.names.add(class.name) | category << NAME_BITS
     }
 
     /// Translates the hashes in `query` into this segment's dictionary codes. Returns `None` if no event of the segment
     /// can match.
     pub(crate) fn test(&self, query: &RowQuery) -> Option<RowTest> {
         let names = self.names.codes(&query.names);
-        let categories = self.categories.codes(&query.categories);
-        let is_possible = names != CodeSet::default() && categories != CodeSet::default();
+        let of_prefix = |it: &PrefixQuery| {
+            let CodeSet([named, ..]) = self.categories.codes(it.category.as_slice());
+            named & self.id_ranges.categories(it.first, it.last)
+        };
+        let categories =
+            query.prefixes.iter().map(of_prefix).reduce(|all, it| all | it).unwrap_or(u64::MAX);
+        let is_possible = names != CodeSet::default() && categories != 0;
         is_possible.then_some(RowTest { names, categories, since_ns: query.since_ns })
     }
 }
 
-/// A query by event name hashes, stream category hashes and earliest timestamp. An empty list matches every value.
+/// A query by event name hashes, stream prefixes and earliest timestamp. An empty list matches every value.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct RowQuery {
     pub(crate) names: Vec<u32>,
-    pub(crate) categories: Vec<u32>,
+    pub(crate) prefixes: Vec<PrefixQuery>,
     pub(crate) since_ns: u64,
+}
+
+/// The stream ids that begin with a prefix.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct PrefixQuery {
+    /// The hash of their category, if the prefix contains a separator.
+    category: Option<u32>,
+    first: IdKey,
+    last: IdKey,
+}
+
+impl PrefixQuery {
+    pub(crate) fn new(seed: u64, prefix: &[u8]) -> Self {
+        let category = category_of(prefix).map(|it| class_hash(seed, Term::Category, it));
+        Self { category, first: IdKey::of(prefix), last: IdKey::last_with(prefix) }
+    }
 }
 
 /// A [`RowQuery`] whose hashes have been translated to one segment's dictionary codes.
 pub(crate) struct RowTest {
     names: CodeSet,
-    categories: CodeSet,
+    /// One bit for each wanted category code.
+    categories: u64,
     since_ns: u64,
 }
 
@@ -137,7 +164,8 @@ impl RowTest {
             {
                 let passes = |sequence: &u64| {
                     let row = row(chunk, usize::try_from(sequence - start).unwrap_or(0));
-                    self.names.has(row % NAME_CODES) && self.categories.has(row >> NAME_BITS)
+                    self.categories >> (row >> NAME_BITS) & 1 == 1
+                        && self.names.has(row % NAME_CODES)
                 };
                 if let Some(found) = (next..end).find(passes) {
                     return found..(found..end).find(|it| !passes(it)).unwrap_or(end);

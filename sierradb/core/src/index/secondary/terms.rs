@@ -5,16 +5,18 @@ use sierradb_protocol::id::default_partition_key;
 use smallvec::SmallVec;
 use uuid::Uuid;
 
+use super::id_ranges::IdKey;
 use crate::base::extension;
 use crate::base::hash::{Term, term_hash};
 use crate::index::lookup::live_hash;
 use crate::segment::event_codec::EventKeys;
 
-/// The hashes of an event's name and category.
-#[derive(Debug, Clone, Copy)]
+/// The hashes of an event's name and category, and the start of its stream id.
+#[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Class {
     pub(crate) name: u32,
     pub(crate) category: u32,
+    pub(crate) stream: IdKey,
 }
 
 /// The part of a stream id before its first separator, or `None` if it has no separator.
@@ -86,6 +88,7 @@ impl Terms {
             terms.classes.push(Class {
                 name: class_hash(seed, Term::Name, event.name),
                 category: class_hash(seed, Term::Category, category),
+                stream: IdKey::of(event.stream_id),
             });
             terms.newest_ns = terms.newest_ns.max(event.timestamp_ns);
             for tag in extension::tags(event.extensions) {

@@ -73,9 +73,15 @@ pub(crate) async fn load(
     if identity != file.footer.identity || end_offset > used_len {
         return None;
     }
+    if file.lacks_id_ranges() {
+        return None; // the ranges of later events would hide these
+    }
     let mut index = read_all(file).await?;
     if mutant!(io, saved_tags_forgotten) {
         index.postings.clear();
+    }
+    if mutant!(io, saved_prefixes_forgotten) {
+        index.drop_id_ranges();
     }
     let (next_index, last_term) = (last.header.index + 1, last.header.term);
     Some((index, LogEnd { next_index, last_term, chain, end_offset }))

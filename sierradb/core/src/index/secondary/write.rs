@@ -60,7 +60,8 @@ impl Writer {
         pages.bytes(&self.directory.encode());
         let directory = pages.end();
         pages.begin(Section::Footer);
-        pages.bytes(&SecondaryFooter { identity, postings, rows, directory }.encode());
+        let version = self.directory.version();
+        pages.bytes(&SecondaryFooter { version, identity, postings, rows, directory }.encode());
         pages.end();
         pages.finish()
     }

@@ -135,6 +135,32 @@ fn upgrade_from_0_6_0_keeps_consumer_groups_retention_rules_and_users() {
 }
 
 #[test]
+fn a_search_by_prefix_uses_the_secondary_indexes_of_0_6_0_and_upgrades_them() {
+    let dir = &TestDir::new();
+    unpack(THIRD_RELEASE, "single.tar.zst", dir);
+    assert!(!run(dir, "verify single").exits(0).stdout.contains(".sdx"));
+    let process = start_node(&dir.join("single"), &GROWN_SETTINGS).ready();
+    let mut client = Connection::open(process.addr).unwrap();
+    // New events must not hide the old ones of the same unsealed segment.
+    for number in 0..20 {
+        assert!(matches!(client.ask(&format!("EAPPEND zebra-{number} E")), Reply::Map(_)));
+    }
+    let version = || {
+        let file = std::fs::read(dir.join("single/buckets/00000/0000000001.sdx")).unwrap();
+        file[file.len() - 4096 + 16]
+    };
+    assert_eq!(version(), 1);
+    let mut expected = dump(process.addr);
+    expected.retain(|_, it| it["stream_id"].as_str().unwrap().starts_with("ord"));
+    assert!(expected.len() > 100);
+    for _ in 0..2 {
+        let found = run_at(process.addr, "dump --prefix ord").exits(0).stdout;
+        assert!(by_id(found.as_bytes()).keys().eq(expected.keys()));
+        eventually("the upgrade", || (version() == 2).then_some(()));
+    }
+}
+
+#[test]
 fn backup_from_release_0_6_0_can_be_verified_and_restored() {
     let dir = &TestDir::new();
     unpack(THIRD_RELEASE, "backup.tar.zst", dir);

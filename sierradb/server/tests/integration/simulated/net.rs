@@ -15,6 +15,8 @@ const LEADER: NodeId = NodeId(1);
 const FOLLOWER: NodeId = NodeId(2);
 /// The kind of message that reports the state of a node. It follows the number of the message, which is a varint.
 const REPORT: u8 = 17;
+/// The kind of message that answers a poll for new events.
+const WATERMARKS: u8 = 11;
 
 #[derive(Clone)]
 pub(super) struct SharedNet {
@@ -29,6 +31,8 @@ pub(super) struct SharedNet {
     pub(super) messages: Arc<AtomicUsize>,
     /// Whether the reports of the nodes are dropped, as if they ran a release that sends none.
     pub(super) drops_reports: Arc<AtomicBool>,
+    /// The index of the node whose answers to polls for new events are dropped.
+    pub(super) drops_watermarks_of: Arc<Mutex<Option<usize>>>,
 }
 
 impl SharedNet {
@@ -41,6 +45,7 @@ impl SharedNet {
             sent: Arc::default(),
             messages: Arc::default(),
             drops_reports: Arc::default(),
+            drops_watermarks_of: Arc::default(),
         }
     }
 
@@ -95,9 +100,13 @@ impl ClusterLink for FilteredLink {
         if peer == FOLLOWER && class == Class::Raft && self.net.is_cut.load(Ordering::Relaxed) {
             return Ok(());
         }
-        let is_report = class == Class::Rpc
-            && body.iter().skip_while(|it| **it >= 0x80).nth(1) == Some(&REPORT);
-        if is_report && self.net.drops_reports.load(Ordering::Relaxed) {
+        let index = usize::try_from(self.local().0 - 1).ok();
+        let is_dropped = match body.iter().skip_while(|it| **it >= 0x80).nth(1) {
+            Some(&REPORT) => self.net.drops_reports.load(Ordering::Relaxed),
+            Some(&WATERMARKS) => *self.net.drops_watermarks_of.lock().unwrap() == index,
+            _ => false,
+        };
+        if class == Class::Rpc && is_dropped {
             return Ok(());
         }
         if self.full_until(class).is_some() {

@@ -244,3 +244,45 @@ fn a_group_read_does_not_wait_for_a_frozen_node_that_leads_nothing() {
         cluster.leader.within(100, leader.succeed("EGROUP READ g w")).await;
     });
 }
+
+#[test]
+fn a_full_page_reads_no_further_event_of_a_remote_stream() {
+    SimCluster::run(Setup::OneReplica, async |cluster, mut leader, mut other| {
+        for payload in ["wanted", "unwanted"] {
+            leader.succeed(&format!("EAPPEND s E PAYLOAD {payload}")).await;
+        }
+        let page = other.succeed("EREAD STREAMS s FROM 0 COUNT 1").await;
+        assert_eq!((page.list("events").len(), cluster.times_sent("unwanted")), (1, 0));
+    });
+}
+
+#[test]
+fn a_subscriber_learns_of_events_from_a_follower_while_the_leader_cannot_reply() {
+    SimNodes::run(&["bucket.count = 1\nreplication.factor = 3"; 4], async |nodes| {
+        let holders = nodes.holders(0).await;
+        let leader = nodes.call(0, "ECLUSTER WHERE 0").await.int("leader");
+        let leader = usize::try_from(leader).unwrap();
+        let mut client = nodes.connect((0..4).find(|it| !holders.contains(it)).unwrap()).await;
+        client.succeed("HELLO 3").await;
+        client.succeed("EPSUB 0 FROM 0 PUSH event").await;
+        nodes.sleep_ms(500).await;
+        *nodes.net.drops_watermarks_of.lock().unwrap() = Some(leader);
+        append(&mut nodes.connect(leader).await, "s", 0).await;
+        let frame = nodes.io.timeout(Duration::from_secs(20), client.reply()).await;
+        assert_eq!(text(&items(&frame.unwrap())[0]), "event");
+    });
+}
+
+#[test]
+fn a_listing_by_prefix_includes_trimmed_streams_and_transfers_no_others() {
+    SimCluster::run(Setup::OneReplica, async |cluster, mut leader, mut other| {
+        for stream in ["rare-1", "common-1", "rare-2", "rare-2"] {
+            leader.succeed(&format!("EAPPEND {stream} E")).await;
+        }
+        leader.succeed("ETRIM rare-1 BEFORE 1").await;
+        for client in [&mut leader, &mut other] {
+            assert_eq!(client.succeed("ESTREAMS 0 PREFIX ra").await.list("streams").len(), 2);
+        }
+        assert_eq!(cluster.times_sent("common"), 0);
+    });
+}
