@@ -13,10 +13,10 @@ use sierradb_protocol::reply::{write_listed_stream, write_stream_page_head};
 use sierradb_protocol::{Cursor, PartitionId, Refusal};
 
 use super::cursor::{refuse_ahead, sources_at};
-use super::plan::{Reader, SearchTime};
+use super::plan::Reader;
 use crate::base::errors;
 use crate::base::knobs::{LIST_BATCH_EVENTS, SUBSCRIPTION_BATCH_BYTES};
-use crate::base::limits::LIST_SCANNED_BYTES;
+use crate::base::limits::{LIST_EVENT_BYTES, LIST_SCANNED_BYTES, LIST_STEP_BYTES};
 use crate::read::page::Page;
 
 /// A visitor that encodes each matching stream into the reply as soon as it is found.
@@ -73,6 +73,10 @@ impl<'a> Listing<'a> {
         let range = ReadRange { max_bytes: SUBSCRIPTION_BATCH_BYTES.get(), ..range };
         let Matches { events, next, has_more, .. } =
             store.search_with_trimmed(partition, search, range).await?;
+        if has_more {
+            let passed = usize::try_from(next.saturating_sub(self.next)).unwrap_or(usize::MAX);
+            self.scanned_bytes += passed.saturating_mul(LIST_EVENT_BYTES).min(LIST_STEP_BYTES);
+        }
         EventBatch { events, has_more }.show(self);
         if !self.is_full() {
             self.next = self.next.max(next);
@@ -123,7 +127,6 @@ pub(crate) async fn list(
         .map(|it| Selector::new().prefix(it))
         .filter(|it| it.check().is_ok());
     let search = selector.map(|it| Search::new(Filter::from(it).without_payload()));
-    let mut time = search.as_ref().map(|_| SearchTime::start(&reader.io));
     let mut listing = Listing::new(prefix.unwrap_or_default(), count, &mut page);
     listing.passes_over = mutant_flag!(reader.io, listed_stream_lost);
     let mut cut = None;
@@ -135,15 +138,11 @@ pub(crate) async fn list(
                 Ok(has_more) => has_more,
                 Err(error) => {
                     cut.get_or_insert((turn, error));
-                    // Each page begins with the failed partition, whose timeout must not leave the others no time.
-                    time = time.map(|_| SearchTime::start(&reader.io));
                     break;
                 }
             };
             *next = listing.next;
-            let is_long = listing.scanned_bytes > LIST_SCANNED_BYTES
-                || time.is_some_and(|it| it.is_over(&reader.io));
-            if listing.is_full() || (has_more && is_long) {
+            if listing.is_full() || (has_more && listing.scanned_bytes > LIST_SCANNED_BYTES) {
                 listing.stopped_at = Some(turn);
                 break;
             }
