@@ -8,6 +8,7 @@ mod nodes;
 mod placement;
 mod remote_reads;
 mod routing;
+mod turns;
 mod users;
 
 use std::path::Path;
