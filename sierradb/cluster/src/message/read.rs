@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use sierradb::{Direction, EventBatch, EventRecord, PartitionId, ReadRange};
+use sierradb::{Direction, EventBatch, EventRecord, Matches, PartitionId, ReadRange};
 use uuid::Uuid;
 
 use super::filter::WireSearch;
@@ -94,13 +94,40 @@ pub(crate) enum ReadReply {
     NotNow,
     /// Events with their append times.
     Timed(Vec<(u64, Event)>),
-    /// The result of a filtered read (the wire form of `Matches`). Each event is paired with its append time.
-    Matches {
-        events: Vec<(u64, Event)>,
-        next: u64,
-        has_more: bool,
-        trimmed: u64,
+    /// The reply to `Search`.
+    Matches(WireMatches),
+    /// The reply to `SearchWithTrimmed`.
+    CountedMatches {
+        matches: WireMatches,
+        scanned_bytes: u32,
     },
+}
+
+/// The wire form of `Matches`, without `scanned_bytes`. Each event is paired with its append time.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub(crate) struct WireMatches {
+    events: Vec<(u64, Event)>,
+    next: u64,
+    has_more: bool,
+    trimmed: u64,
+}
+
+impl From<Matches> for WireMatches {
+    fn from(matches: Matches) -> Self {
+        let Matches { events, append_times_ns, next, has_more, trimmed, .. } = matches;
+        let events = append_times_ns.into_iter().zip(events.into_iter().map(Into::into));
+        Self { events: events.collect(), next, has_more, trimmed }
+    }
+}
+
+impl From<WireMatches> for Matches {
+    fn from(WireMatches { events, next, has_more, trimmed }: WireMatches) -> Self {
+        let mut matches = Self::default();
+        (matches.append_times_ns, matches.events) =
+            events.into_iter().map(|(time_ns, event)| (time_ns, event.into())).unzip();
+        (matches.next, matches.has_more, matches.trimmed) = (next, has_more, trimmed);
+        matches
+    }
 }
 
 /// The wire form of an `EventRecord`.
@@ -188,5 +215,17 @@ impl From<EventBatch> for ReadReply {
     fn from(batch: EventBatch) -> Self {
         let events = batch.events.into_iter().map(Event::from).collect();
         Self::Events { events, has_more: batch.has_more }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn matches_are_encoded_as_in_0_6_0() {
+        let matches = WireMatches { events: Vec::new(), next: 7, has_more: true, trimmed: 2 };
+        let bytes = postcard::to_extend(&ReadReply::Matches(matches), Vec::new()).unwrap();
+        assert_eq!(bytes, [5, 0, 7, 1, 2]);
     }
 }

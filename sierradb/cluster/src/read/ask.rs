@@ -449,7 +449,8 @@ impl Shared {
             }
             Question::Search { partition, search, range }
             | Question::SearchWithTrimmed { partition, search, range } => {
-                self.search_for_another(database, PartitionId::new(partition), search, range.into())
+                let (partition, is_counted) = (PartitionId::new(partition), with_trimmed.is_some());
+                self.search_for_another(database, partition, search, range.into(), is_counted)
                     .await?
             }
             Question::Version { partition, stream_id } => {

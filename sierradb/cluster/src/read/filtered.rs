@@ -66,11 +66,10 @@ impl Node {
             }
         };
         match shared.ask_others(partition, question).await {
-            Some(ReadReply::Matches { events, next, has_more, trimmed }) => {
-                let mut matches = Matches::default();
-                (matches.append_times_ns, matches.events) =
-                    events.into_iter().map(|(time_ns, event)| (time_ns, event.into())).unzip();
-                (matches.next, matches.has_more, matches.trimmed) = (next, has_more, trimmed);
+            Some(ReadReply::Matches(matches)) => Ok(matches.into()),
+            Some(ReadReply::CountedMatches { matches, scanned_bytes }) => {
+                let mut matches = Matches::from(matches);
+                matches.scanned_bytes = scanned_bytes as usize;
                 Ok(matches)
             }
             Some(ReadReply::Events { events, has_more }) => {
@@ -93,6 +92,7 @@ impl Shared {
         partition: PartitionId,
         search: WireSearch,
         range: ReadRange,
+        is_counted: bool,
     ) -> Result<ReadReply, ReadError> {
         let Some(search) = search.into_search() else {
             return Ok(ReadReply::Failed("the search exceeds a limit".to_owned()));
@@ -110,9 +110,11 @@ impl Shared {
                 matches
             }
         };
-        let Matches { events, append_times_ns, next, has_more, trimmed, .. } = matches;
-        let events = append_times_ns.into_iter().zip(events.into_iter().map(Into::into));
-        Ok(ReadReply::Matches { events: events.collect(), next, has_more, trimmed })
+        let scanned_bytes = u32::try_from(matches.scanned_bytes).unwrap_or(u32::MAX);
+        Ok(match is_counted {
+            true => ReadReply::CountedMatches { matches: matches.into(), scanned_bytes },
+            false => ReadReply::Matches(matches.into()),
+        })
     }
 }
 
@@ -140,6 +142,7 @@ impl EventVisitor for Collector<'_> {
     fn expect(&mut self, _: usize) {}
 
     fn event(&mut self, event: &EventRef<'_>) {
+        self.matches.scanned_bytes += event.data_len();
         if self.is_full {
             return;
         }
@@ -196,6 +199,10 @@ mod tests {
         };
         let batch = EventBatch { events: (10..20).map(event).collect(), has_more };
         let matches = filter(&batch, &Search::new(Selector::new().name("Paid")), range);
+        assert_eq!(
+            matches.scanned_bytes,
+            batch.events.iter().map(EventRecord::data_len).sum::<usize>()
+        );
         let sequences = matches.events.iter().map(|event| event.partition_sequence);
         (sequences.collect(), matches.next, matches.has_more)
     }

@@ -143,7 +143,7 @@ impl Search {
 }
 
 /// One page of a search. It can be empty although more matches follow, because each call does a bounded amount of work.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, Eq)]
 #[non_exhaustive]
 pub struct Matches {
     /// The matching events, by sequence.
@@ -157,4 +157,16 @@ pub struct Matches {
     pub has_more: bool,
     /// The number of trimmed events that the search skipped, whether or not they would have matched.
     pub trimmed: u64,
+    /// The bytes of all events that the search read, whether or not they matched.
+    #[doc(hidden)]
+    pub scanned_bytes: usize,
+}
+
+/// Compares the results but not their cost, which depends on the state of the index.
+impl PartialEq for Matches {
+    fn eq(&self, other: &Self) -> bool {
+        let Self { events, append_times_ns, next, has_more, trimmed, scanned_bytes: _ } = self;
+        (events, append_times_ns, next, has_more, trimmed)
+            == (&other.events, &other.append_times_ns, &other.next, &other.has_more, &other.trimmed)
+    }
 }

@@ -171,6 +171,7 @@ impl EventVisitor for Collector<'_> {
 
     fn event(&mut self, event: &EventRef<'_>) {
         self.work += 1 + (event.data_len() / SEARCH_UNIT_BYTES) as u64;
+        self.matches.scanned_bytes += event.data_len();
         if self.is_full {
             return;
         }

@@ -238,14 +238,6 @@ pub(crate) const WRITTEN_PAGE_BYTES: usize = 1 << 20;
 /// Soft limit on the event bytes that one `ESTREAMS` scans.
 pub const LIST_SCANNED_BYTES: usize = 256 << 20;
 
-/// A search does not report how much it has read. `ESTREAMS` counts each unfinished step as this many bytes, which is
-/// about the most that a step reads.
-pub(crate) const LIST_STEP_BYTES: usize = 4 << 20;
-
-/// A step counts as at most this many bytes for each event that it has passed, so that short steps do not end a page of a
-/// small database.
-pub(crate) const LIST_EVENT_BYTES: usize = 16 << 10;
-
 /// Bytes that `import` reads at a time.
 pub const IMPORT_READ_BYTES: usize = 1 << 20;
 

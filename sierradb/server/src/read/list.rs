@@ -16,7 +16,7 @@ use super::cursor::{refuse_ahead, sources_at};
 use super::plan::Reader;
 use crate::base::errors;
 use crate::base::knobs::{LIST_BATCH_EVENTS, SUBSCRIPTION_BATCH_BYTES};
-use crate::base::limits::{LIST_EVENT_BYTES, LIST_SCANNED_BYTES, LIST_STEP_BYTES};
+use crate::base::limits::LIST_SCANNED_BYTES;
 use crate::read::page::Page;
 
 /// A visitor that encodes each matching stream into the reply as soon as it is found.
@@ -71,13 +71,12 @@ impl<'a> Listing<'a> {
                 .has_more);
         };
         let range = ReadRange { max_bytes: SUBSCRIPTION_BATCH_BYTES.get(), ..range };
-        let Matches { events, next, has_more, .. } =
+        let Matches { events, next, has_more, scanned_bytes, .. } =
             store.search_with_trimmed(partition, search, range).await?;
-        if has_more {
-            let passed = usize::try_from(next.saturating_sub(self.next)).unwrap_or(usize::MAX);
-            self.scanned_bytes += passed.saturating_mul(LIST_EVENT_BYTES).min(LIST_STEP_BYTES);
-        }
+        // The search has already counted the matches, with their payloads.
+        let total_bytes = self.scanned_bytes.saturating_add(scanned_bytes);
         EventBatch { events, has_more }.show(self);
+        self.scanned_bytes = total_bytes;
         if !self.is_full() {
             self.next = self.next.max(next);
         }
@@ -142,7 +141,7 @@ pub(crate) async fn list(
                 }
             };
             *next = listing.next;
-            if listing.is_full() || (has_more && listing.scanned_bytes > LIST_SCANNED_BYTES) {
+            if listing.is_full() || listing.scanned_bytes > LIST_SCANNED_BYTES {
                 listing.stopped_at = Some(turn);
                 break;
             }

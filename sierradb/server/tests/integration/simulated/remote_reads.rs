@@ -9,7 +9,7 @@ use uuid::Uuid;
 use super::SimClient;
 use super::cluster::{Setup, SimCluster};
 use super::nodes::SimNodes;
-use crate::resp::{Fields, items, text};
+use crate::resp::{Fields, items, request, text};
 
 const MOMENT: Duration = Duration::from_millis(100);
 
@@ -284,5 +284,31 @@ fn a_listing_by_prefix_includes_trimmed_streams_and_transfers_no_others() {
             assert_eq!(client.succeed("ESTREAMS 0 PREFIX ra").await.list("streams").len(), 2);
         }
         assert_eq!(cluster.times_sent("common"), 0);
+    });
+}
+
+#[test]
+fn a_listing_by_prefix_ends_its_page_after_scanning_256_mib() {
+    SimCluster::run(Setup::OneReplica, async |_, mut leader, mut other| {
+        // The last event of partition 0 exceeds the limit.
+        let (key, payload) = (key(0).to_string(), "x".repeat(512 << 10));
+        let words = ["EAPPEND", "blob-1", "E", "PARTITION_KEY", &key, "PAYLOAD", &payload];
+        let large = request(&words.map(str::as_bytes));
+        for version in 0..512 {
+            leader.raw(&large).await;
+            assert_eq!(leader.reply().await.int("stream_version"), version);
+        }
+        append(&mut leader, "blob-2", 1).await;
+        for client in [&mut leader, &mut other] {
+            let mut cursor = "0".to_owned();
+            for stream in ["blob-1", "blob-2"] {
+                let page = client.succeed(&format!("ESTREAMS {cursor} PREFIX blob-")).await;
+                assert_eq!(
+                    Vec::from_iter(page.list("streams").iter().map(|it| it.string("stream_id"))),
+                    [stream]
+                );
+                cursor = page.string("cursor");
+            }
+        }
     });
 }
