@@ -312,6 +312,8 @@ impl Client<'_> {
                 continue;
             }
             let Some(event) = answer::pushed(&frame)? else { break };
+            // A trim that is still in progress may have stored more records since the model last read the disks.
+            self.world.advance()?;
             self.world.event(&event)?;
             let (ghost, end) = (&self.world.ghost.borrow(), event.version + 1);
             let read =
