@@ -177,3 +177,23 @@ fn list<T, C: FromIterator<T>>(
 ) -> Option<C> {
     (0..u32::from_le_bytes(take(bytes)?)).map(|_| item(bytes)).collect()
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_footer_needs_the_magic_a_known_version_and_sections_that_end_at_its_page() {
+        let [postings, rows, directory] =
+            [0, 1, 2].map(|first_page| Extent { first_page, pages: 1, entries: 1 });
+        for (version, is_known) in [(0, false), (1, true), (2, true), (3, false)] {
+            let footer =
+                SecondaryFooter { version, identity: Identity(7), postings, rows, directory };
+            let mut bytes = footer.encode();
+            assert_eq!(SecondaryFooter::decode(&bytes, 3).is_some(), is_known, "{version}");
+            assert!(SecondaryFooter::decode(&bytes, 4).is_none());
+            bytes[0] ^= 1;
+            assert!(SecondaryFooter::decode(&bytes, 3).is_none());
+        }
+    }
+}
