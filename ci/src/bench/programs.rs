@@ -96,7 +96,8 @@ impl Program {
                 let (prefix, package) =
                     (prefix.to_string_lossy(), format!("{}=={version}", self.package));
                 println!("{} is not on PATH; installing it with Python's venv and pip", self.name);
-                shell::step(root, "python3", &["-m", "venv", &prefix])?;
+                // An environment that has been moved has scripts that name its old path.
+                shell::step(root, "python3", &["-m", "venv", "--clear", &prefix])?;
                 let arguments = ["install", "--quiet", "--only-binary=:all:", &package];
                 shell::step(root, &format!("{prefix}/bin/pip"), &arguments)?;
             }
