@@ -168,14 +168,15 @@ pub(super) fn with_slice<'t>(
     write: impl FnOnce(&[&[u8]]),
 ) {
     let mut tags = tags.into_iter();
+    let Some(first) = tags.next() else { return write(&[]) };
     match tags.next() {
-        None => write(&[]),
-        Some(first) => with_filled_slice(first, tags, write),
+        None => write(&[first]),
+        Some(second) => with_filled_slice(first, std::iter::once(second).chain(tags), write),
     }
 }
 
 /// Collects the tags in an array on the stack and passes them to `write`. It is separate from `with_slice` so that
-/// events without tags avoid the cost of that array.
+/// events with at most one tag avoid the cost of that array.
 #[inline(never)]
 fn with_filled_slice<'t>(
     first: &'t [u8],

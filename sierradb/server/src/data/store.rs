@@ -281,7 +281,7 @@ impl Store {
         stream_id: &StreamId,
     ) -> Result<Option<u64>, ReadError> {
         match &self.node {
-            Some(node) => node.stream_version(partition, stream_id).await,
+            Some(node) => Box::pin(node.stream_version(partition, stream_id)).await,
             None => self.database.stream_version(partition, stream_id).await,
         }
     }
@@ -394,7 +394,7 @@ impl Store {
         let here = self.database.read_stream(partition, stream_id, range).await;
         match &self.node {
             Some(node) if here.is_err() || !is_here || !node.may_serve_locally(partition).await => {
-                node.read_stream(partition, stream_id, range).await
+                Box::pin(node.read_stream(partition, stream_id, range)).await
             }
             Some(_) | None => here,
         }
@@ -410,7 +410,7 @@ impl Store {
         let here = self.database.read_partition(partition, range).await;
         match &self.node {
             Some(node) if here.is_err() || !is_here || !node.may_serve_locally(partition).await => {
-                node.read_partition(partition, range).await
+                Box::pin(node.read_partition(partition, range)).await
             }
             Some(_) | None => here,
         }

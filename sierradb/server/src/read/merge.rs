@@ -173,14 +173,14 @@ impl Merge {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use bytes::Bytes;
     use proptest::prelude::*;
     use uuid::Uuid;
 
     use super::*;
 
-    fn event(partition: PartitionId, sequence: u64, len: usize) -> EventRecord {
+    pub(crate) fn event(partition: PartitionId, sequence: u64, len: usize) -> EventRecord {
         EventRecord {
             event_id: Uuid::nil(),
             partition_key: Uuid::nil(),

@@ -9,7 +9,7 @@ use sierradb_net::{Dialect, Encoder};
 use sierradb_protocol::reply::{PageHead, write_positioned};
 
 use crate::base::event::view;
-use crate::base::knobs::PAGE_TURN_BYTES;
+use crate::base::knobs::{PAGE_ROOM_MAX_BYTES, PAGE_TURN_BYTES};
 use crate::data::positions::position_of;
 
 /// Bytes reserved for the reply header: enough for a count and the resume positions of a few dozen partitions.
@@ -38,6 +38,14 @@ impl Page {
     /// Bytes written so far.
     pub(super) fn len(&self) -> usize {
         self.bytes.len()
+    }
+
+    /// Preallocates an empty page for `count` events of the size of `first`, so that it is not copied as it grows.
+    pub(super) fn reserve(&mut self, first: &EventRecord, count: usize, max_bytes: usize) {
+        if self.items == 0 {
+            let bytes = view(first).encoded_len(None).saturating_mul(count);
+            self.bytes.reserve(bytes.min(max_bytes).min(PAGE_ROOM_MAX_BYTES.get()));
+        }
     }
 
     /// Encodes `events` at the end of the page.
@@ -105,4 +113,34 @@ pub(crate) fn encoded(dialect: Dialect, write: impl FnOnce(&mut Encoder<'_>)) ->
     let mut bytes = BytesMut::new();
     write(&mut Encoder::new(&mut bytes, dialect));
     bytes
+}
+
+#[cfg(test)]
+mod tests {
+    use sierradb_protocol::PartitionId;
+
+    use super::*;
+    use crate::read::merge::tests::event;
+
+    #[test]
+    fn a_reserved_page_does_not_grow() {
+        let events = Vec::from_iter((0..1_000).map(|nth| event(PartitionId::new(0), nth, 256)));
+        let mut page = Page::new(Dialect::Resp3);
+        page.reserve(&events[0], events.len(), usize::MAX);
+        let capacity = page.bytes.capacity();
+        for batch in events.chunks(256) {
+            page.reserve(&batch[0], events.len(), usize::MAX);
+            page.add(batch);
+        }
+        assert_eq!(page.bytes.capacity(), capacity);
+    }
+
+    #[test]
+    fn a_huge_count_reserves_bounded_memory() {
+        for (max_bytes, room) in [(usize::MAX, PAGE_ROOM_MAX_BYTES.get()), (4_096, 4_096)] {
+            let mut page = Page::new(Dialect::Resp3);
+            page.reserve(&event(PartitionId::new(0), 0, 256), usize::MAX, max_bytes);
+            assert_eq!(page.bytes.capacity(), HEAD_ROOM + room);
+        }
+    }
 }

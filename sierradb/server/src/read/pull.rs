@@ -192,6 +192,10 @@ impl Pull<'_> {
                 meter.allows(plan.max_bytes); // the read is retried with this much memory
                 return;
             }
+            if let Some(first) = batch.events.first().filter(|_| batch.has_more && search.is_none())
+            {
+                page.reserve(first, batch.events.len() + events_left, plan.max_bytes);
+            }
             page.add(&batch.events);
             drop(batch);
             page.take_turn().await;
