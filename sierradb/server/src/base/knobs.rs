@@ -90,9 +90,6 @@ sierradb_io::knobs! {
     /// events. The least recently used are evicted.
     TIME_RUNS_KEPT: usize = 1 << 20, least 4;
 
-    /// Maximum bytes preallocated for a page of a replay. It fits 1,000 events with payloads of about 500 bytes.
-    PAGE_ROOM_MAX_BYTES: usize = 1 << 20, least 256;
-
     /// Bytes written to a long reply before its task yields: about 0.1 ms of work.
     PAGE_TURN_BYTES: usize = 64 << 10, least 256;
 

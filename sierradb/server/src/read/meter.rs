@@ -34,6 +34,11 @@ impl Meter {
         (bytes <= self.allowed && !self.is_short) || self.grows_to(bytes)
     }
 
+    /// Returns the size that the reply may reach without another lease.
+    pub(crate) fn allowed_bytes(&self) -> usize {
+        self.allowed
+    }
+
     /// Whether the budget refused memory for this reply.
     pub(crate) fn is_short(&self) -> bool {
         self.is_short

@@ -9,7 +9,7 @@ use sierradb_net::{Dialect, Encoder};
 use sierradb_protocol::reply::{PageHead, write_positioned};
 
 use crate::base::event::view;
-use crate::base::knobs::{PAGE_ROOM_MAX_BYTES, PAGE_TURN_BYTES};
+use crate::base::knobs::PAGE_TURN_BYTES;
 use crate::data::positions::position_of;
 
 /// Bytes reserved for the reply header: enough for a count and the resume positions of a few dozen partitions.
@@ -40,11 +40,15 @@ impl Page {
         self.bytes.len()
     }
 
-    /// Preallocates an empty page for `count` events of the size of `first`, so that it is not copied as it grows.
-    pub(super) fn reserve(&mut self, first: &EventRecord, count: usize, max_bytes: usize) {
-        if self.items == 0 {
-            let bytes = view(first).encoded_len(None).saturating_mul(count);
-            self.bytes.reserve(bytes.min(max_bytes).min(PAGE_ROOM_MAX_BYTES.get()));
+    /// Makes room for `count` more events of the size of `sample`, so that the page is copied less often as it grows.
+    ///
+    /// The buffer grows to at most twice `leased_bytes`, which doubling can reach too.
+    pub(super) fn reserve(&mut self, sample: &EventRecord, count: usize, leased_bytes: usize) {
+        let wanted = view(sample).encoded_len(None).saturating_mul(count);
+        let total = wanted.saturating_add(self.len()).min(leased_bytes.saturating_mul(2));
+        // `BytesMut` would round a smaller step up to a doubling.
+        if total / 2 >= self.bytes.capacity() {
+            self.bytes.reserve(total - self.len());
         }
     }
 
@@ -128,19 +132,16 @@ mod tests {
         let mut page = Page::new(Dialect::Resp3);
         page.reserve(&events[0], events.len(), usize::MAX);
         let capacity = page.bytes.capacity();
-        for batch in events.chunks(256) {
-            page.reserve(&batch[0], events.len(), usize::MAX);
-            page.add(batch);
-        }
+        page.add(&events);
         assert_eq!(page.bytes.capacity(), capacity);
     }
 
     #[test]
-    fn a_huge_count_reserves_bounded_memory() {
-        for (max_bytes, room) in [(usize::MAX, PAGE_ROOM_MAX_BYTES.get()), (4_096, 4_096)] {
-            let mut page = Page::new(Dialect::Resp3);
-            page.reserve(&event(PartitionId::new(0), 0, 256), usize::MAX, max_bytes);
-            assert_eq!(page.bytes.capacity(), HEAD_ROOM + room);
+    fn a_huge_count_reserves_at_most_twice_the_lease() {
+        let mut page = Page::new(Dialect::Resp3);
+        for (leased_bytes, capacity) in [(4_000, 8_000), (5_000, 8_000), (16_000, 32_000)] {
+            page.reserve(&event(PartitionId::new(0), 0, 256), usize::MAX, leased_bytes);
+            assert_eq!(page.bytes.capacity(), capacity);
         }
     }
 }

@@ -194,7 +194,7 @@ impl Pull<'_> {
             }
             if let Some(first) = batch.events.first().filter(|_| batch.has_more && search.is_none())
             {
-                page.reserve(first, batch.events.len() + events_left, plan.max_bytes);
+                page.reserve(first, batch.events.len() + events_left, meter.allowed_bytes());
             }
             page.add(&batch.events);
             drop(batch);
