@@ -38,6 +38,7 @@ pub mod rights;
 pub mod sharing;
 pub mod space;
 pub mod subscription;
+pub(crate) mod sync_reports;
 pub mod syncs;
 pub mod times;
 pub mod trimmed;

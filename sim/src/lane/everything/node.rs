@@ -15,6 +15,7 @@ use super::fleet::{Fleet, Halt, Launch, Machine, Standing};
 use crate::disks::DIR;
 use crate::link::filter::Losses;
 use crate::net::WorldNet;
+use crate::oracle::sync_reports::SyncReports;
 use crate::violation::Violation;
 use crate::workload::stage::Stage;
 
@@ -48,6 +49,7 @@ struct Life {
     ended: RefCell<Option<Result<(), String>>>,
     /// Whether the host has booted since the last start request.
     has_booted: Cell<bool>,
+    sync_reports: SyncReports,
 }
 
 /// A guard that drops a simulated process's remaining tasks when turmoil tears down the host, after the host's runtime
@@ -101,7 +103,7 @@ impl Node {
                     let Some(config) = life.config.take() else { return Ok(()) };
                     let _left = Left(host.clone());
                     let elapsed = turmoil::sim_elapsed().unwrap_or_default();
-                    let io = host.boot_at(elapsed);
+                    let io = life.sync_reports.watch(host.boot_at(elapsed), host.clone());
                     life.has_booted.set(true);
                     let net = WorldNet::new(seed ^ host.boots(), chunk_bytes);
                     let io = io.with_net(Arc::new(net.reporting_to(is_serving).losing(losses)));
@@ -134,6 +136,10 @@ impl Node {
         }
         sim.host(node.name.as_str(), software);
         Ok(node)
+    }
+
+    pub(super) fn sync_reports(&self) -> &SyncReports {
+        &self.life.sync_reports
     }
 
     pub(super) fn machine(&self) -> &Machine {

@@ -310,6 +310,7 @@ impl Course<'_> {
         self.stop(sim, nodes)?;
         for node in nodes {
             syncs::check(&node.host)?;
+            node.sync_reports().check()?;
             fallbacks::explained(&node.host.marks(), &self.causes(node))?;
         }
         if self.spec.settings.trouble != Trouble::Crashes {
