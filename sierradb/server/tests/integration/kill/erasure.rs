@@ -78,9 +78,14 @@ fn eerasure_find_returns_a_trimmed_event_that_only_an_uncompacted_replica_has() 
     let found = call(&units[0], "EERASURE FIND TAG customer:7");
     assert_eq!((found.list("events").len(), found.number("unsearched")), (0, 1));
 
-    // Block compaction on this node by creating a directory at the path of its temporary file.
-    std::fs::create_dir(first_segment(&units[2]).with_extension("seg.tmp")).unwrap();
+    // Block compaction on this node with a non-empty directory at the path of its temporary file. Startup clears that
+    // path, so the directory is created afterwards, and the node must not learn of the trim until then.
+    units[..2].iter().for_each(|unit| unit.signal("STOP"));
     units[2].start().logs(READY);
+    let blocker = first_segment(&units[2]).with_extension("seg.tmp");
+    std::fs::create_dir_all(blocker.join("content")).unwrap();
+    units[..2].iter().for_each(|unit| unit.signal("CONT"));
+    until(|| units.iter().all(|unit| call(unit, "ESVER s") == Reply::Number(11)));
     let found = eventually("all replicas", || {
         let found = call(&units[0], "EERASURE FIND TAG customer:7");
         (found.number("unsearched") == 0).then_some(found)
