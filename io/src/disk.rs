@@ -50,6 +50,22 @@ pub trait Disk: Send + Sync {
     /// Opens or creates a file. A created name is durable after [`Disk::sync_dir`] of its parent.
     fn open<'a>(&'a self, path: &'a Path, options: OpenOptions) -> DiskFut<'a, Arc<dyn File>>;
 
+    /// Like [`Disk::open`], but returns a [closable](Disk::closable) handle.
+    fn open_closable<'a>(
+        &'a self,
+        path: &'a Path,
+        options: OpenOptions,
+    ) -> DiskFut<'a, Arc<dyn File>> {
+        self.open(path, options)
+    }
+
+    /// Returns a handle to the writable `file` at `path` that needs no descriptor while it is idle. Use it for files
+    /// whose number grows with the data. The file must be renamed and removed only through this disk, and its
+    /// directory not at all. If very many such files are removed, their handles may fail with `NotFound`.
+    fn closable(&self, file: Arc<dyn File>, _path: &Path) -> Arc<dyn File> {
+        file
+    }
+
     /// Returns the entries of `dir`, sorted bytewise by name.
     fn list<'a>(&'a self, dir: &'a Path) -> DiskFut<'a, Vec<Entry>>;
 

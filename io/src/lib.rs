@@ -8,6 +8,7 @@
 //! - `disk`, `net`, `clock`, `prng` and `task` define the traits. Each trait documents the contract that every
 //!   implementation must meet. `link` does the same for messages between cluster nodes.
 //! - `probe` provides the hooks through which the simulator observes the code and enables deliberate bugs.
+//! - `file_cache` bounds the number of open files, in both implementations.
 //! - `knob` declares limits that the simulator may lower.
 //! - `replace` replaces a small file atomically, `fill` completes short reads, and `map` is a hash map with a deterministic
 //!   iteration order. `limits` names the bounds of this crate.
@@ -27,6 +28,7 @@
 
 mod clock;
 mod disk;
+mod file_cache;
 mod fill;
 mod handle;
 mod knob;

@@ -17,5 +17,10 @@ pub fn raise_open_files_limit() -> u64 {
             break;
         }
     }
+    open_files_limit()
+}
+
+/// Returns the soft limit on open files, or [`u64::MAX`] if there is none.
+pub(super) fn open_files_limit() -> u64 {
     getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX)
 }

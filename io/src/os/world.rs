@@ -6,9 +6,11 @@ use tokio::runtime::Handle;
 
 use super::ambient::{OsClock, OsEntropy};
 use super::disk::OsDisk;
+use super::limit::open_files_limit;
 use super::net::OsNet;
 use super::task::{Home, OnPanic, OsSpawner, Syncs};
-use crate::{Io, limits};
+use crate::file_cache::FileCache;
+use crate::{Io, MutantFlag, limits};
 
 /// The thread settings of the production `Io`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -46,8 +48,10 @@ impl Io {
     }
 
     fn machine(home: Arc<Home>, options: OsOptions, on_panic: OnPanic) -> Self {
+        let disk = Arc::new(OsDisk::with_read_threads(options.read_threads));
+        let closable_files = open_files_limit() / limits::CLOSABLE_FILES_DIVISOR;
         Self::new(
-            Arc::new(OsDisk::with_read_threads(options.read_threads)),
+            Arc::new(FileCache::new(disk, closable_files, MutantFlag::default())),
             Arc::new(OsNet::new(Arc::clone(&home))),
             Arc::new(OsClock::new(Arc::clone(&home))),
             Arc::new(OsEntropy::new()),

@@ -23,6 +23,8 @@ use super::probe::{HostProbe, SimProbe};
 use super::state::DiskState;
 use super::task::{Gate, SimSpawner, TaskTable};
 use super::untrue::UntrueDisk;
+use crate::file_cache::FileCache;
+use crate::limits::MIN_CLOSABLE_FILES;
 use crate::{Io, Prng, TaskName};
 
 /// The state of a host that persists across boots. At most one of its locks is held at a time.
@@ -186,14 +188,18 @@ impl SimHost {
         let base_ns = draw.between(1, 1 << 50);
         let host = || Arc::clone(&self.shared);
         let disk = Arc::new(SimDisk::new(Door { host: host(), boot }));
-        Io::new(
-            UntrueDisk::wrap(disk, &self.shared.config.mutants),
+        let disk = UntrueDisk::wrap(disk, &self.shared.config.mutants);
+        let io = Io::new(
+            Arc::clone(&disk),
             Arc::new(self.net()),
             Arc::new(SimClock::new(host(), base_ns)),
             Arc::new(SimEntropy::new(self.shared.seed, self.shared.config.host, boot)),
             Arc::new(SimSpawner::new(host(), gate, boot)),
         )
-        .with_probe(Arc::new(SimProbe::new(host(), boot)))
+        .with_probe(Arc::new(SimProbe::new(host(), boot)));
+        let capacity = io.knob(crate::site!("disk.closable_files"), 1_024, MIN_CLOSABLE_FILES);
+        let skips_pins = crate::mutant_flag!(io, replaced_file_not_pinned);
+        io.with_disk(Arc::new(FileCache::new(disk, capacity, skips_pins)))
     }
 
     /// Like `boot`, but first sets the simulated time. Use this if each boot has its own runtime, and so its own clock.

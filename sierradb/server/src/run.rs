@@ -108,7 +108,7 @@ impl Server {
         let opened = open_store(&io, &mut config, &port, &users).await;
         let (database, peer_id) = match opened {
             Ok(opened) => opened,
-            Err(error) => return Err(host::explain(&io, &config, error).await),
+            Err(error) => return Err(host::explain(&config, error)),
         };
         let openness = Config::openness(config.password.as_deref(), address);
         if let Some(warning) = openness.filter(|_| is_open(&config)) {

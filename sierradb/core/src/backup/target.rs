@@ -64,6 +64,18 @@ impl Disk for TargetDisk {
         self.io.disk().open(path, options)
     }
 
+    fn open_closable<'a>(
+        &'a self,
+        path: &'a Path,
+        options: OpenOptions,
+    ) -> DiskFut<'a, Arc<dyn File>> {
+        self.io.disk().open_closable(path, options)
+    }
+
+    fn closable(&self, file: Arc<dyn File>, path: &Path) -> Arc<dyn File> {
+        self.io.disk().closable(file, path)
+    }
+
     fn list<'a>(&'a self, dir: &'a Path) -> DiskFut<'a, Vec<Entry>> {
         self.io.disk().list(dir)
     }

@@ -28,7 +28,7 @@ use crate::checkpoint::sync_marker::{DurableEnd, SyncMarkers};
 use crate::directory::log_space::LogSpace;
 use crate::directory::state_file::Slots;
 use crate::index::lookup::DataFile;
-use crate::segment::file::{ActiveSegment, FIRST_FRAME_OFFSET, LogEnd};
+use crate::segment::file::{ActiveSegment, FIRST_FRAME_OFFSET, LogEnd, SegmentFile};
 use crate::segment::view::SegmentView;
 
 /// The open log of a bucket, as recovery hands it to the writer.
@@ -275,9 +275,10 @@ impl LogWriter {
         self.log.active = ActiveSegment::new(header);
         self.log.has_header = false;
         self.log.space.set_end(FIRST_FRAME_OFFSET);
+        let path = self.log.dir.join(SegmentFile::Log.name(header.number));
         Ok(DataFile::new(
             header.number,
-            SegmentView::new(raw),
+            SegmentView::new(self.bucket.io.disk().closable(raw, &path)),
             self.log.cache.clone(),
             FIRST_FRAME_OFFSET,
         ))

@@ -11,7 +11,7 @@
 //! Invariants:
 //! - One lock guards the segment list and the in-memory indexes, and writers raise the watermark under it. A reader
 //!   that sees an event therefore also sees a watermark that covers it.
-//! - The lock is never held during disk I/O. A location found under it stays valid, because readers keep the file open
+//! - The lock is never held during disk I/O. A location found under it stays valid, because readers keep a handle to the file
 //!   and committed frames never move.
 //! - Every unsealed segment is newer than every sealed one.
 

@@ -72,20 +72,25 @@ pub(crate) async fn find_segments(
     let has_journal = entries.iter().any(|entry| entry.name == JOURNAL_NAME);
     for (number, entry) in logs {
         let index_name = SegmentFile::Index.name(number);
-        let has_index = entries.iter().any(|other| other.name == index_name);
+        let has_index = entries.binary_search_by(|other| other.name.cmp(&index_name)).is_ok();
         if has_index && !has_successor {
             io.mark(site!("recovery.index_without_successor"));
         }
         let path = dir.join(&entry.name);
         let device = OpenOptions { direct: true, ..OpenOptions::READ };
         let (file, scanned) = if purpose == Purpose::Check {
-            let file = io.disk().open(&path, device).await?;
+            let file = io.disk().open_closable(&path, device).await?;
             (file.clone(), file)
         } else {
             let file = io.disk().open(&path, OpenOptions::WRITE).await?;
+            // The log writer continues in the last segment, and needs its file all the time.
+            let file = if has_successor { io.disk().closable(file, &path) } else { file };
             let is_sealed = has_index && has_successor;
-            let scanned =
-                if is_sealed { file.clone() } else { io.disk().open(&path, device).await? };
+            let scanned = if is_sealed {
+                file.clone()
+            } else {
+                io.disk().open_closable(&path, device).await?
+            };
             (file, scanned)
         };
         let header = read_header(io, &scanned, unreadable).await?;

@@ -52,20 +52,15 @@ pub(crate) async fn open_files(io: &Io) -> Option<u64> {
     u64::try_from(open.len()).ok()
 }
 
+/// The descriptors that a bucket needs at startup: its directory, state file, checkpoint and newest segments.
+const FILES_PER_BUCKET: u64 = 8;
+
 /// If startup ran out of file descriptors, replaces `error` with one that states how many are needed.
-pub(crate) async fn explain(io: &Io, config: &Config, error: StartError) -> StartError {
+pub(crate) fn explain(config: &Config, error: StartError) -> StartError {
     if !lacks_handles(&error) {
         return error;
     }
-    // Each segment needs one descriptor for its log file, and a sealed segment needs another for its index file.
-    let mut needed = FILES_BESIDE_SEGMENTS;
-    let buckets = config.dir.join("buckets");
-    for bucket in io.disk().list(&buckets).await.unwrap_or_default() {
-        let files = io.disk().list(&buckets.join(&bucket.name)).await.unwrap_or_default();
-        let is_kept = |name: &str| name.ends_with(".seg") || name.ends_with(".idx");
-        let kept = files.iter().filter(|file| is_kept(&file.name)).count();
-        needed += u64::try_from(kept).unwrap_or(0) + 2;
-    }
+    let needed = FILES_BESIDE_SEGMENTS + FILES_PER_BUCKET * u64::from(config.database.bucket_count);
     StartError::OpenFiles { needed, limit: config.open_files }
 }
 

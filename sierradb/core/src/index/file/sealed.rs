@@ -105,7 +105,7 @@ impl SealedIndex {
         expect: Option<Expect>,
         cache: Arc<BlockCache>,
     ) -> Result<Self, IndexError> {
-        let file = disk.open(path, OpenOptions::READ).await?;
+        let file = disk.open_closable(path, OpenOptions::READ).await?;
         let tail = Tail::read(file.as_ref()).await?;
         let footer = Footer::decode(tail.last_page(), tail.pages).map_err(IndexError::Footer)?;
         if let Some(expect) = expect {

@@ -72,7 +72,7 @@ impl SecondaryFile {
         cache: Arc<BlockCache>,
     ) -> Result<Self, IndexError> {
         let invalid = |what| IndexError::Footer(FooterFault::Content { what });
-        let file = disk.open(path, OpenOptions::READ).await?;
+        let file = disk.open_closable(path, OpenOptions::READ).await?;
         let count = u32::try_from(file.len().await?.div_ceil(PAGE_LEN as u64)).unwrap_or(0);
         let last = count.checked_sub(1).ok_or(invalid("the file is empty"))?;
         let pages = Pages::new(file, cache, span.page_owner(), count);

@@ -70,7 +70,8 @@ pub(crate) struct Replacement<'a> {
 impl<'a> Replacement<'a> {
     async fn create(io: &'a Io, dir: &'a Path, number: u64) -> Result<Self, DiskError> {
         remove_draft(io, dir, number).await?;
-        let file = io.disk().open(&draft_path(dir, number), OpenOptions::CREATE_NEW).await?;
+        let file =
+            io.disk().open_closable(&draft_path(dir, number), OpenOptions::CREATE_NEW).await?;
         let (buffer, written, blocks) = (Vec::new(), FIRST_FRAME_OFFSET, Vec::new());
         Ok(Self { io, dir, number, file, buffer, written, synced: 0, blocks, compacted: None })
     }

@@ -92,18 +92,30 @@ fn clients_beyond_the_open_file_limit_get_an_error_instead_of_hanging() {
 }
 
 #[test]
-fn startup_error_for_a_low_open_file_limit_states_the_required_number() {
+fn a_server_works_with_more_segments_than_the_open_file_limit() {
     let dir = &TestDir::new();
     let small = [("SIERRA_SEGMENT_SIZE_BYTES", "131072")];
-    let process = Process::start(dir, &small);
+    let start = || Process::spawn(limited(dir, "ulimit -n 80").envs(small)).ready();
+    let process = start();
     let mut client = process.resp3();
     let append = format!("EAPPEND s E PAYLOAD {}", "x".repeat(30_000));
-    for _ in 0..200 {
+    for _ in 0..360 {
         while client.call(&append) == busy() {}
     }
     process.stop();
 
-    let log = Outcome::of(limited(dir, "ulimit -n 64").envs(small)).exits(1).stdout;
+    let process = start();
+    let mut client = process.resp3();
+    for version in 0..360 {
+        assert_eq!(client.call(&format!("ESCAN s {version} {version}")).list("events").len(), 1);
+    }
+}
+
+#[test]
+fn startup_error_for_a_low_open_file_limit_states_the_required_number() {
+    let dir = &TestDir::new();
+    let log =
+        Outcome::of(limited(dir, "ulimit -n 64").env("SIERRA_BUCKET_COUNT", "32")).exits(1).stdout;
     let last = log.lines().last().unwrap_or_default();
     let why = "ERROR sierradb: too few open files: the data needs about ";
     assert!(last.contains(why), "{log}");

@@ -86,10 +86,10 @@ impl Setup {
 
         let mut chosen = Values::from(numbers.map(|(name, number)| (name, number.to_string())));
         chosen.insert("segment.preallocate", pick(draw, &["zero", "reserve"]).to_owned());
-        // The server reserves file handles for new data files: an eighth of the limit, but at least 16 plus two per
+        // The server reserves file handles for new data files: an eighth of the limit, 16 more, and two per
         // bucket.
-        let (limit, in_use) = (pick(draw, &[40, 400]), draw.between(1, 9));
-        let reserved = (limit / 8).max(16 + 2 * buckets);
+        let (limit, in_use) = (pick(draw, &[48, 400]), draw.between(1, 9));
+        let reserved = limit / 8 + 16 + 2 * buckets;
         let left = draw.between(4, 9).min(limit - reserved - in_use);
         Self {
             chosen,
@@ -279,16 +279,11 @@ impl Sandbox {
         if kind >= 3 { self.boot().await } else { Ok(()) }
     }
 
-    /// Returns the expected error of a startup that runs out of file handles. Each segment and index file needs one
-    /// handle, and each bucket two more.
+    /// Returns the expected error of a startup that runs out of file handles. Each bucket needs eight.
     fn too_few_files(&self) -> String {
-        let is_kept = |path: &std::path::Path| {
-            path.starts_with(DIR) && path.extension().is_some_and(|it| it == "seg" || it == "idx")
-        };
-        let files = self.host.files().iter().filter(|(path, _)| is_kept(path)).count();
         format!(
             "too few open files: the data needs about {}, and this process may have {}; raise that (ulimit -n)",
-            40 + files + 2 * usize::from(self.setup.buckets()),
+            40 + 8 * usize::from(self.setup.buckets()),
             self.setup.open_files.0
         )
     }

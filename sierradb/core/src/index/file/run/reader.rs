@@ -48,7 +48,7 @@ impl Run {
         segments: &[Arc<SealedSegment>],
         cache: Arc<BlockCache>,
     ) -> Result<Self, IndexError> {
-        let file = disk.open(&dir.join(span.file_name()), OpenOptions::READ).await?;
+        let file = disk.open_closable(&dir.join(span.file_name()), OpenOptions::READ).await?;
         let tail = Tail::read(file.as_ref()).await?;
         let place = PagePlace { segment_number: span.page_owner(), page: tail.pages - 1 };
         let footer = RunFooter::decode(tail.last_page(), place).map_err(IndexError::Footer)?;
