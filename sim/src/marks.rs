@@ -33,7 +33,7 @@ const fn members(name: &'static str, seeds: u64) -> MustHit {
 }
 
 /// The instrumented code locations that each kind of simulation must reach.
-pub const MUST_HIT: [MustHit; 64] = [
+pub const MUST_HIT: [MustHit; 65] = [
     disk("append.cold_read", 50),
     disk("append.group_commit", 200),
     disk("append.refused_full", 2_000),
@@ -80,6 +80,7 @@ pub const MUST_HIT: [MustHit; 64] = [
     everything("appends.exhausted", 400),
     everything("checkpoint.extended", 50),
     everything("compaction.done", 200),
+    everything("compaction.old_segment", 300),
     everything("feature.enabling", 50),
     everything("order.second_round", 100),
     everything("order.tick", 50),

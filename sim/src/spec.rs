@@ -20,6 +20,9 @@ pub const KEY_RULE: &str = "partition.key_rule";
 /// The setting that decides how long a trim can be undone.
 pub const GRACE: &str = "trim.grace_ms";
 
+/// The setting that turns compression on.
+pub const COMPRESS_AFTER: &str = "segment.compress_after_ms";
+
 /// The number of nodes in the runs that lose a whole zone, which is the most that a run starts with.
 pub const LARGE_NODES: u8 = 9;
 
@@ -338,6 +341,11 @@ impl RunSpec {
     #[must_use]
     pub fn has_removals(&self) -> bool {
         self.roles.iter().any(|role| matches!(role, Role::Forget(_)))
+    }
+
+    /// Returns whether the servers compress old segments.
+    pub fn has_compression(&self) -> bool {
+        self.settings.extra.contains_key(COMPRESS_AFTER)
     }
 
     /// How long a trim can be undone.

@@ -190,7 +190,8 @@ fn settings(draw: &mut Prng, trouble: Trouble) -> Settings {
     }
 }
 
-/// Randomly lowers the cache sizes, so that even the small data set of a simulation fills the caches.
+/// Randomly lowers the cache sizes, so that even the small data set of a simulation fills the caches, and turns
+/// on compression.
 fn shrink_budgets(seed: u64, settings: &mut Settings) {
     let mut draw = Prng::new(seed ^ 0x0062_7564_6765_7473);
     for key in ["cache.head_bytes", "cache.filter_bytes"] {
@@ -201,6 +202,10 @@ fn shrink_budgets(seed: u64, settings: &mut Settings) {
     if draw.chance(1, 2) {
         let bytes = pick(&mut draw, &[0, 1 << 10, 32 << 10, 256 << 10]);
         settings.extra.insert("cache.stream_bytes".to_owned(), bytes.to_string());
+    }
+    if draw.chance(1, 3) {
+        let age_ms = pick(&mut draw, &[0, 0, 300, 2_000]);
+        settings.extra.insert(crate::spec::COMPRESS_AFTER.to_owned(), age_ms.to_string());
     }
 }
 

@@ -18,7 +18,7 @@
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use sierradb_io::{DirLock, Fut, Io, Shutdown, Task, TaskName, site};
@@ -86,6 +86,8 @@ pub(crate) struct Store {
     pub(crate) scrub: Arc<Scrub>,
     cache: Arc<BlockCache>,
     cache_capacity_bytes: u64,
+    /// The age at which sealed segments are compressed, or `u64::MAX` if they never are.
+    compress_after_ns: Arc<AtomicU64>,
     pub(crate) reserve: Arc<Reserve>,
     pub(crate) is_closing: AtomicBool,
     stop: Shutdown,
@@ -203,8 +205,15 @@ impl Store {
         let redaction = keep_redacting(io.clone(), feed.clone(), buckets.clone(), stop.clone());
         helpers.push(dedicated("redact", locked(&lock, redaction)));
         let sealed = recovery.sources_changed.clone();
-        let compaction =
-            keep_compacting(io.clone(), feed.clone(), buckets.clone(), sealed, stop.clone());
+        let compress_after_ns = Arc::new(AtomicU64::new(u64::MAX));
+        let compaction = keep_compacting(
+            io.clone(),
+            feed.clone(),
+            buckets.clone(),
+            sealed,
+            compress_after_ns.clone(),
+            stop.clone(),
+        );
         helpers.push(dedicated("compact", locked(&lock, compaction)));
         let threads = options.write_threads.unwrap_or(buckets.len());
         let writers = start_writers(&io, writers, threads, &lock);
@@ -221,6 +230,7 @@ impl Store {
             scrub,
             cache,
             cache_capacity_bytes: options.cache_capacity_bytes,
+            compress_after_ns,
             reserve,
             is_closing: AtomicBool::new(false),
             stop,

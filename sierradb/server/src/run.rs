@@ -35,6 +35,7 @@ use crate::base::slow::Slow;
 use crate::base::start_error::{StartError, resolve};
 use crate::base::tuning::Tuning;
 use crate::data::client_port::ClientPort;
+use crate::data::compression;
 use crate::data::coordinator::Coordinator;
 use crate::data::marker;
 use crate::data::member::{self, key_rule};
@@ -250,6 +251,14 @@ impl Server {
                 owner.stopping.run_until_cancelled(follow).await.unwrap_or_default();
             };
             shared.io.spawner().spawn(TaskName { role: "access", key: 0 }, Box::pin(body));
+        }
+        if let Some(age) = shared.config.compress_after {
+            let owner = Arc::clone(&shared);
+            let body = async move {
+                let enable = compression::enable(&owner.io, &owner.database, age);
+                owner.stopping.run_until_cancelled(enable).await.unwrap_or_default();
+            };
+            shared.io.spawner().spawn(TaskName { role: "compression", key: 0 }, Box::pin(body));
         }
         users::follow::start(&shared.user_service);
 

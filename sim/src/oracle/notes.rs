@@ -48,6 +48,7 @@ impl Notes {
                 | b"enabled-single-key"
                 | b"enabled-groups"
                 | b"enabled-group-settings"
+                | b"enabled-compression"
                 | b"enabled-zones"
                 | b"enabled-users"
                 | b"enabled-redaction"
@@ -150,12 +151,14 @@ pub fn check_manifests(stage: &Stage, is_settled: bool) -> Checked {
             }
             "groups" | "group-settings" => fleet.spec.has_groups(),
             "users" => may_share,
+            "compression" => fleet.spec.has_compression(),
             "zones" => fleet.spec.has_zones(),
             "redaction" | "trim" => fleet.spec.has_removals(),
             "notes" => {
                 may_have_flags
                     || may_share
                     || fleet.spec.has_zones()
+                    || fleet.spec.has_compression()
                     || fleet.spec.has_removals()
                     || fleet.spec.has_brace_keys()
                     || fleet.spec.has_single_key()

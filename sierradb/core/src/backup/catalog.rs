@@ -9,6 +9,7 @@
 //! | `moment.<n>` | a snapshot: ms since 1970, then the events of each bucket; oldest first |
 //! | `resume.<n>` | optional; as `bucket.<n>`, how far an unfinished run has come |
 //! | `lengths.<n>` | optional; the length of each full segment of the bucket from the first on, or 0 if it is unknown |
+//! | `compression` | optional; the number of events in bucket 0 before the note that enables compression |
 //! | `reread` | optional; the bucket and the segment that were re-read last |
 //! | `removals` | optional; the features that erasures and trims need. Without this key, any log may have unapplied tombstones |
 //! | `unapplied.<n>` | optional; the segment and the log index from which the bucket may have unapplied tombstones |
@@ -57,6 +58,8 @@ pub(super) struct Catalog {
     /// The corruption in the file `backup`, if this catalog was read from the spare copy.
     pub(super) fault: Option<Corruption>,
     pub(super) needs: Needs,
+    /// The number of events in bucket 0 before the note that enables compression.
+    pub(super) compression_note: Option<u64>,
     /// For each bucket, the position of the first tombstone (erasure record) that was copied but not yet applied to the
     /// backup. `None` if the catalog was written by an earlier release, which copies tombstones without applying them.
     unapplied: Option<BTreeMap<u16, Unapplied>>,
@@ -85,6 +88,7 @@ impl Catalog {
             last_reread: (0, 0),
             fault: None,
             needs: Needs::default(),
+            compression_note: None,
             unapplied: Some(BTreeMap::new()),
         }
     }
@@ -116,6 +120,8 @@ impl Catalog {
         if let Some(lengths) = self.lengths.get_mut(&bucket_id) {
             lengths.truncate(slot(last));
         }
+        let events = self.ends().first().map_or(0, |log| log.events);
+        self.compression_note.take_if(|before| *before >= events);
         self.lengths.retain(|_, lengths| !lengths.is_empty());
     }
 
@@ -176,6 +182,13 @@ impl Catalog {
         let names =
             |it: &Moment| (it.database, it.partition_count, it.events.len(), it.segment_size_bytes);
         names(&self.beginning) == names(moment)
+    }
+
+    /// Whether the database had enabled compression at the snapshot `moment`.
+    pub(super) fn is_compressed(&self, moment: &Moment) -> bool {
+        self.compression_note
+            .zip(moment.events.first())
+            .is_some_and(|(before, events)| before < *events)
     }
 
     /// Iterates over the snapshots, oldest first.
@@ -299,6 +312,9 @@ impl Catalog {
         if let (bucket_id, number @ 1..) = self.last_reread {
             text += &format!("reread = {bucket_id} {number}\n");
         }
+        if let Some(events) = self.compression_note {
+            text += &format!("compression = {events}\n");
+        }
         if let Some(unapplied) = &self.unapplied {
             text += &format!("removals = {}\n", self.needs.removals);
             for (id, Unapplied { segment, index }) in unapplied {
@@ -321,6 +337,7 @@ impl Catalog {
         beginning.sizes().validate().ok()?;
         let mut catalog = Self::new(&beginning);
         catalog.needs.is_format_2 = fields.get("format") == Some(&FORMAT_WITH_NOTES);
+        catalog.compression_note = value(fields, "compression");
         match fields.get("removals") {
             Some(names) => {
                 catalog.needs.removals = Features::named(names.split_whitespace()).ok()?

@@ -14,12 +14,12 @@ use super::origin::{Frames, LogPlace, Moment, Origin};
 use super::report::Progress;
 use super::rewrite::compact_segment;
 use super::source::len_of;
-use crate::base::features::Features;
+use crate::base::features::{Feature, Features};
 use crate::base::knobs::BACKUP_SYNC_BYTES;
 use crate::directory::data_dir::bucket_dir;
 use crate::directory::offline::open_expanded;
 use crate::index::removed::RemovalState;
-use crate::index::removed::frames::{has_notes, needed_features, tombstones};
+use crate::index::removed::frames::{enables, has_notes, needed_features, tombstones};
 use crate::segment::compacted::Waste;
 use crate::segment::file::{ActiveSegment, SegmentFile, SegmentHeader};
 use crate::segment::frame::{self, Frame};
@@ -127,6 +127,10 @@ pub(super) struct LogWriter<'a> {
     pub(super) first_tombstone: Option<Unapplied>,
     /// Tells compaction which events are permanently trimmed. Used by restores, and empty when writing a backup.
     pub(super) removed: RemovalState,
+    /// Whether all full segments are compressed, even those without removed events.
+    pub(super) compresses: bool,
+    /// The number of events before the note that enables compression, if the copied frames have that note.
+    pub(super) compression_note: Option<u64>,
     /// The reclaimable space in the frames that this writer has copied into the last segment.
     waste: Waste,
     /// The number of a full segment that the next [`Self::compact`] call should compact.
@@ -153,6 +157,8 @@ impl<'a> LogWriter<'a> {
             needs: Needs::default(),
             first_tombstone: None,
             removed: RemovalState::default(),
+            compresses: false,
+            compression_note: None,
             waste: Waste::default(),
             to_compact: None,
         };
@@ -182,7 +188,7 @@ impl<'a> LogWriter<'a> {
             }
             self.log.segment = ActiveSegment::new(self.log.segment.roll().next_header());
             let is_worth = std::mem::take(&mut self.waste).is_worth_trying(place.offset);
-            self.to_compact = is_worth.then_some(place.segment);
+            self.to_compact = (is_worth || self.compresses).then_some(place.segment);
         }
         if is_rolled || !self.log.has_frames() {
             self.sync_file().await?;
@@ -203,6 +209,9 @@ impl<'a> LogWriter<'a> {
             log.segment.follow(&header, place.offset).map_err(|cause| place.lacks(cause))?;
             log.last_frame_offset = place.offset;
             self.needs.add(&frame, partition_count);
+            if enables(&frame, partition_count, Feature::Compression) {
+                self.compression_note.get_or_insert(log.events);
+            }
             self.waste.has_trimmed |= self.removed.has_final(&header);
             if self.needs.removals.allow_removals() {
                 self.waste.add(&frame);

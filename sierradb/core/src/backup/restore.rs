@@ -196,11 +196,13 @@ async fn build(
     let (may_miss_erasures, trimmed_later) = summarize(&removals);
     let logs = mirror.logs().into_iter().zip(moment.events.clone());
     let mut expected_events = 0_u64;
+    let compresses = mirror.catalog.is_compressed(&moment);
     for ((source, events), (unapplied, trims)) in logs.zip(removals) {
         needs.unite(unapplied.needs);
         if let Some(split) = &mut split {
             let removed = trims.as_ref().map(|it| &it.state);
-            let writer = SplitWriter::open(&source, dir, &moment, split, removed).await?;
+            let writer =
+                SplitWriter::open(&source, dir, &moment, split, removed, compresses).await?;
             let copied =
                 writer.copy(events, &unapplied.targets, &mut needs, &mut progress, on_report);
             for end in Box::pin(copied).await.map_err(|error| source.blame(mirror.dir, error))? {
@@ -212,7 +214,8 @@ async fn build(
         expected_events = expected_events.saturating_add(events);
         let bucket_id = source.end.place().bucket_id;
         let mut writer = LogWriter::open(io, dir, Copied::nothing(&moment, bucket_id)).await?;
-        let has_trims = trims.is_some();
+        let may_compact = trims.is_some() || compresses;
+        writer.compresses = compresses;
         writer.removed = trims.unwrap_or_default().state;
         let copied =
             copy(&source, &unapplied.targets, &mut writer, events, &mut progress, on_report).await;
@@ -227,7 +230,7 @@ async fn build(
                     &source,
                     dir,
                     salvage::Rest { good, events },
-                    has_trims.then_some(&removed),
+                    may_compact.then_some(&removed),
                     &mut progress,
                     on_report,
                 )
@@ -269,7 +272,10 @@ async fn build(
     database.close().await;
     // Add the backup's erasure and trim feature flags: an older snapshot can contain redacted events, yet end before
     // the log record that enabled redaction.
-    let features = features?.union(needs.removals);
+    let mut features = features?.union(needs.removals);
+    if compresses {
+        features = features.union(Feature::Compression.into()); // corruption may have hidden its note
+    }
     if !mutant!(io, restore_loses_flag) {
         manifest.requires = features;
     }

@@ -229,6 +229,7 @@ impl<O: Origin> Run<'_, O> {
         full_segments: &mut Vec<LogPlace>,
     ) {
         self.catalog.set_resume_point(writer.log);
+        self.catalog.compression_note = self.catalog.compression_note.or(writer.compression_note);
         full_segments.drain(..).for_each(|end| self.catalog.set_length(end));
         // The source sends frames already redacted, so tombstones must be applied only if the log has frames from
         // earlier backup runs.

@@ -128,12 +128,16 @@ impl<'a, 'b> SplitWriter<'a, 'b> {
         moment: &'a Moment,
         split: &'a mut Split<'b>,
         removed: Option<&'a RemovalState>,
+        compresses: bool,
     ) -> Result<Self, BackupError> {
         let (io, old_count, mut parts) = (source.io, moment.sizes().bucket_count, Vec::new());
         for bucket_id in
             (source.end.place().bucket_id..split.bucket_count).step_by(old_count.into())
         {
-            parts.push(Part::open(io, dir, Copied::nothing(moment, bucket_id), removed).await?);
+            parts.push(
+                Part::open(io, dir, Copied::nothing(moment, bucket_id), removed, compresses)
+                    .await?,
+            );
         }
         Ok(Self { io, moment, split, source, old_count, parts, removed, time_ns: 0 })
     }

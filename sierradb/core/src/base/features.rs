@@ -33,6 +33,8 @@ pub enum Feature {
     GroupSettings,
     /// The node table of a cluster records zones, which determine the placement of replicas.
     Zones,
+    /// Old segments are compressed.
+    Compression,
 }
 
 impl Feature {
@@ -48,6 +50,7 @@ impl Feature {
         Self::SingleKey,
         Self::GroupSettings,
         Self::Zones,
+        Self::Compression,
     ];
 
     /// The first seven features of [`Self::KNOWN`]. The array cannot grow, because its length is part of its public type.
@@ -74,6 +77,7 @@ impl Feature {
             Self::SingleKey => "single-key",
             Self::GroupSettings => "group-settings",
             Self::Zones => "zones",
+            Self::Compression => "compression",
         }
     }
 

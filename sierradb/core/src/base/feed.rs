@@ -72,11 +72,11 @@ impl Feed {
         self.noted.notify_waiters();
     }
 
-    /// Waits until the `Redaction` or the `Trim` feature is enabled.
-    pub(crate) async fn removals_enabled(&self) {
+    /// Waits until the enabled features satisfy `is_enough`.
+    pub(crate) async fn until_enabled(&self, is_enough: fn(Features) -> bool) {
         loop {
             let noted = self.noted.notified();
-            if self.features().allow_removals() {
+            if is_enough(self.features()) {
                 return;
             }
             noted.await;

@@ -90,6 +90,9 @@ sierradb_io::knobs! {
     /// this bucket's next batch.
     REDACTION_BATCH_EVENTS: usize = 65_536, least 4;
 
+    /// The block table of a compacted segment is read in pages of this many rows. Each page takes 40 bytes of memory.
+    TABLE_PAGE_BLOCKS: usize = 256, least 2;
+
     /// The number of bytes that a compaction processes between two pauses.
     COMPACTION_STEP_BYTES: u64 = 512 << 10, least 16 << 10;
 }

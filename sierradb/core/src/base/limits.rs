@@ -537,4 +537,7 @@ pub(crate) const COMPACTION_PAUSE_FACTOR: u32 = 15;
 pub(crate) const COMPACTION_PAUSE_MAX: Duration = Duration::from_millis(100);
 
 /// The most frame bytes in a block of a compacted segment. A larger frame gets a block of its own.
-pub(crate) const COMPACTED_BLOCK_BYTES: u64 = 64 << 10;
+pub(crate) const COMPACTED_BLOCK_BYTES: u64 = 16 << 10;
+
+/// The largest `COMPACTED_BLOCK_BYTES` of any release.
+pub(crate) const MAX_COMPACTED_BLOCK_BYTES: u64 = 64 << 10;

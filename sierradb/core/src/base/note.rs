@@ -24,7 +24,7 @@ const KEY_START: u128 = 0x6e6f_7465_7300_8000_8000_0000_0000_0000;
 
 /// The event name prefix of the log record that enables a feature. The feature's name follows the prefix instead of
 /// being in the payload, because debug bundles replace payloads.
-const ENABLED: &str = "enabled-";
+pub(crate) const ENABLED: &str = "enabled-";
 
 /// The event name of a barrier: an internal log record in [`NoteStream::Ticks`]. Once a barrier commits, every earlier
 /// append has either committed or failed for good.

@@ -20,10 +20,12 @@ use bytes::{Buf, Bytes, BytesMut};
 use sierradb_io::{DiskError, File};
 
 use super::block_cache::{BlockCache, BlockKey, Entered, FileId};
+use super::decoded::DecodedRead;
 use super::opened::OpenedFrame;
 use crate::base::knobs::{MAX_CACHED_RANGE, UNSTABLE_READ_BYTES};
 use crate::base::limits::BLOCK_BYTES;
 use crate::segment::frame::{FRAME_HEADER_LEN, FrameHeader, unverified_frame_len};
+use crate::segment::view::SegmentView;
 
 /// Set in `BlockKey::block` if the cache entry holds consecutive frames instead of an aligned block. The other bits are
 /// then the file offset of the first frame.
@@ -46,7 +48,7 @@ pub(crate) enum Keep {
 /// A file that is read through a [`BlockCache`]. Only the prefix that can no longer change (below `stable_end`) is
 /// cached.
 pub(crate) struct CachedFile {
-    file: Arc<dyn File>,
+    file: Arc<SegmentView>,
     cache: Arc<BlockCache>,
     id: FileId,
     stable_end: AtomicU64,
@@ -54,7 +56,7 @@ pub(crate) struct CachedFile {
 
 impl CachedFile {
     /// Wraps `file`, whose first `stable_end` bytes never change again. Pass `u64::MAX` for a sealed file.
-    pub(crate) fn new(file: Arc<dyn File>, cache: Arc<BlockCache>, stable_end: u64) -> Self {
+    pub(crate) fn new(file: Arc<SegmentView>, cache: Arc<BlockCache>, stable_end: u64) -> Self {
         let id = cache.next_file_id();
         Self { file, cache, id, stable_end: AtomicU64::new(stable_end) }
     }
@@ -137,6 +139,9 @@ impl CachedFile {
     /// Reads the frames that begin in `starts` without blocking. Returns `None` on a page cache miss, which on Linux
     /// also starts read-ahead for them.
     pub(crate) fn try_frames(&self, starts: &RangeInclusive<u64>, keep: Keep) -> Option<Bytes> {
+        if let Some(read) = DecodedRead::new(&self.cache, self.id, &self.file, starts) {
+            return read.try_run();
+        }
         let (epoch, mut load) = (self.cache.epoch(), FramesLoad::new(self, starts)?);
         loop {
             let Some(frames) = load.take(self.try_read(*starts.start(), load.len)?) else {
@@ -152,6 +157,9 @@ impl CachedFile {
     /// Reads the frames from disk. With `Keep::Yes`, concurrent readers share one read, and the frames are cached even
     /// if that evicts other blocks.
     async fn frames_from_disk(&self, starts: &RangeInclusive<u64>, keep: Keep) -> Option<Bytes> {
+        if let Some(read) = DecodedRead::new(&self.cache, self.id, &self.file, starts) {
+            return read.run().await;
+        }
         let (shared, flight) =
             match (keep == Keep::Yes).then(|| self.cache.enter(self.frames_key(starts))) {
                 Some(Entered::Hit(bytes)) => (Some(bytes), None),
@@ -397,7 +405,7 @@ mod tests {
         let file = Arc::new(file);
         let cache =
             Arc::new(BlockCache::new(CacheOptions { capacity_bytes: 1 << 20, block_bytes: BLOCK }));
-        (file.clone(), CachedFile::new(file, cache, stable_end))
+        (file.clone(), CachedFile::new(SegmentView::new(file), cache, stable_end))
     }
 
     fn get(cached: &CachedFile, offset: u64, len: usize) -> Bytes {

@@ -7,6 +7,7 @@
 //! - `clock` is the bounded map that both of them use.
 //! - `fetch` reads a byte range of a file. It tries the block cache, then the kernel's page cache without blocking, and
 //!   then the disk. Very long ranges bypass the block cache.
+//! - `decoded` reads single frames of compacted segments, and caches their decoded blocks.
 //! - `opened` keeps recently used large frames together with the position of each event, so that paging through a large
 //!   transaction does not decode it again for every page.
 //!
@@ -21,6 +22,7 @@
 
 pub(crate) mod block_cache;
 mod clock;
+mod decoded;
 pub(crate) mod fetch;
 pub(crate) mod opened;
 mod recompute;

@@ -1,4 +1,5 @@
-//! The task that compacts sealed segments, one at a time, once that frees a quarter of their size.
+//! The task that compacts sealed segments, one at a time, once that frees a quarter of their size. For a segment that
+//! has reached the age for compression, the gain from compressing its other events counts too.
 //!
 //! The gain is [estimated](super::compaction_gain) from a sample, so the decision needs no stored state and survives
 //! restarts. Each replica decides for itself. The task pauses to leave the processor and the disk to clients, but less so as
@@ -11,15 +12,16 @@
 use std::collections::BTreeMap;
 use std::error::Error;
 use std::ops::Range;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use sierradb_io::{Io, Mono, Shutdown, mutant, site};
 use tokio::sync::Notify;
 
-use super::compaction_gain::gain_percent;
+use super::compaction_gain::{compression_percent, gain_percent};
 use super::retries::Retries;
+use crate::base::features::{Feature, Features};
 use crate::base::feed::Feed;
 use crate::base::knobs::COMPACTION_STEP_BYTES;
 use crate::base::limits::{
@@ -38,25 +40,31 @@ use crate::segment::reader::ScanError;
 
 type Failure = Box<dyn Error + Send + Sync>;
 
-/// Runs the compaction loop until `stop`. Stays idle until erasure or trimming is first enabled. `sealed` wakes the
-/// loop when a segment is sealed.
+/// Runs the compaction loop until `stop`. Stays idle until erasure, trimming or compression is first enabled.
+/// `sealed` wakes the loop when a segment is sealed.
 pub(crate) async fn keep_compacting(
     io: Io,
     feed: Arc<Feed>,
     buckets: Arc<OpenBuckets>,
     sealed: Arc<Notify>,
+    compress_after_ns: Arc<AtomicU64>,
     stop: Shutdown,
 ) {
-    stop.run_until_cancelled(feed.removals_enabled()).await;
+    let has_work = |it: Features| it.allow_removals() || it.contains(Feature::Compression);
+    stop.run_until_cancelled(feed.until_enabled(has_work)).await;
     let mut surveys: BTreeMap<u16, Survey> = BTreeMap::new();
     while !stop.is_cancelled() {
         let (next_sealed, mut has_worked) = (sealed.notified(), false);
+        let now_ns = io.clock().wall().0.saturating_mul(1_000_000);
+        let old_until_ns = now_ns
+            .checked_sub(compress_after_ns.load(Ordering::Relaxed))
+            .filter(|_| feed.features().contains(Feature::Compression));
         for open in buckets.each().filter(|open| !open.bucket.is_read_only()) {
             let survey = surveys.entry(open.bucket.id).or_default();
             if !survey.bucket.ptr_eq(&Arc::downgrade(&open.bucket)) {
                 *survey = Survey { bucket: Arc::downgrade(&open.bucket), ..Survey::default() };
             }
-            has_worked |= survey.take_turn(&open).await;
+            has_worked |= survey.take_turn(&open, old_until_ns).await;
         }
         if !has_worked {
             stop.run_until_cancelled(io.timeout(REMOVAL_CHECK_INTERVAL, next_sealed)).await;
@@ -80,11 +88,12 @@ struct Survey {
 }
 
 /// The estimated space saving from compacting a segment. The estimate is valid until the file is rewritten
-/// (`generation`) or more of its events are permanently trimmed (`final_count`).
+/// (`generation`), more of its events are permanently trimmed (`final_count`), or it reaches the age for compression.
 #[derive(Clone, Copy)]
 struct Examined {
     final_count: u64,
     generation: u64,
+    is_old: bool,
     gain_percent: u64,
     /// The free disk space at the last compaction attempt, if that attempt failed for lack of space.
     too_little_bytes: Option<u64>,
@@ -100,14 +109,15 @@ enum Outcome {
 impl Survey {
     /// Examines the next segment that has changed, and compacts it if that frees enough space. Returns whether more
     /// segments may need compaction.
-    async fn take_turn(&mut self, open: &OpenBucket) -> bool {
+    async fn take_turn(&mut self, open: &OpenBucket, old_until_ns: Option<u64>) -> bool {
         let bucket = &open.bucket;
         let sealed = bucket.segment_set.read().sealed.clone();
         let mut removed = bucket.removals.with_preview();
         if mutant!(bucket.io, undoable_compacted) {
             removed.values_mut().for_each(|it| Arc::make_mut(it).undoable.clear());
         }
-        let jobs = || sealed.iter().map(|segment| Job { open, segment, removed: &removed });
+        let jobs =
+            || sealed.iter().map(|segment| Job { open, segment, removed: &removed, old_until_ns });
         for job in jobs().skip(self.next).take_while(|_| !open.stop.is_cancelled()) {
             self.next += 1;
             let (number, span) = (job.segment.file.number, Span::single(job.segment.file.number));
@@ -135,20 +145,20 @@ impl Survey {
     }
 
     fn valid_estimate(&self, job: &Job<'_>) -> Option<Examined> {
-        let state = (job.final_count(), job.segment.file.view.generation());
+        let state = (job.final_count(), job.segment.file.view.generation(), job.is_old());
         let examined = self.examined.get(&job.segment.file.number).copied();
-        examined.filter(|it| (it.final_count, it.generation) == state)
+        examined.filter(|it| (it.final_count, it.generation, it.is_old) == state)
     }
 
     async fn run(&mut self, job: &Job<'_>, backlog: impl Fn() -> usize) -> Result<(), Failure> {
         let (OpenBucket { bucket, dir, stop, .. }, file) = (job.open, &job.segment.file);
         let (final_count, generation) = (job.final_count(), file.view.generation());
-        let estimate = gain_percent(bucket, job.segment, job.removed);
+        let (is_old, estimate) = (job.is_old(), job.gain_percent());
         let Some(gain_percent) = stop.run_until_cancelled(estimate).await.transpose()? else {
             return Ok(());
         };
         let mut examined =
-            Examined { final_count, generation, gain_percent, too_little_bytes: None };
+            Examined { final_count, generation, is_old, gain_percent, too_little_bytes: None };
         if job.is_due(examined) {
             let _turn = file.rewrite_turn().await;
             let outcome = job.compact(backlog()).await;
@@ -189,11 +199,29 @@ struct Job<'a> {
     open: &'a OpenBucket,
     segment: &'a SealedSegment,
     removed: &'a BTreeMap<u16, Arc<Removed>>,
+    /// Segments without a later append are compressed. `None` if compression is off.
+    old_until_ns: Option<u64>,
 }
 
 impl Job<'_> {
     fn sequences(&self, partition: u16) -> Range<u64> {
         self.segment.index.partition(partition).map_or(0..0, |entry| entry.sequences())
+    }
+
+    fn is_old(&self) -> bool {
+        Some(self.segment.index.footer().max_append_ns) <= self.old_until_ns
+    }
+
+    async fn gain_percent(&self) -> Result<u64, Failure> {
+        let (bucket, mut percent) = (&self.open.bucket, 0);
+        if bucket.feed.features().allow_removals() {
+            percent = gain_percent(bucket, self.segment, self.removed).await?;
+        }
+        if self.is_old() && self.segment.file.view.compacted().is_none() {
+            bucket.io.mark(site!("compaction.old_segment"));
+            percent = percent.max(compression_percent(self.segment).await?);
+        }
+        Ok(percent)
     }
 
     fn final_count(&self) -> u64 {

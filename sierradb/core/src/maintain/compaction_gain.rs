@@ -11,11 +11,13 @@ use roaring::RoaringTreemap;
 
 use crate::base::limits::{COMPACTED_BLOCK_BYTES, COMPACTION_SAMPLES};
 use crate::bucket::running::Bucket;
+use crate::cache::fetch::read;
 use crate::index::lookup::SealedSegment;
 use crate::index::removed::Removed;
 use crate::read::locate::frame_of;
 use crate::segment::compacted::format::ZSTD_LEVEL;
 use crate::segment::event_codec::{EventFlags, TRANSACTION_HEADER_LEN, event_keys};
+use crate::segment::file::FIRST_FRAME_OFFSET;
 use crate::segment::frame::{FRAME_HEADER_LEN, Frame};
 use crate::segment::reader::read_frame;
 use crate::segment::redact::redact;
@@ -51,6 +53,23 @@ pub(super) async fn gain_percent(
         gain += trial.gain_bytes(&others, EventFlags::NONE).await?;
     }
     Ok(100 * gain / stored_len.unwrap_or(segment.index.footer().used_len).max(1))
+}
+
+/// Returns the percentage by which compression shrinks a sample of an uncompacted segment.
+///
+/// # Errors
+/// Fails on a disk error.
+pub(super) async fn compression_percent(segment: &SealedSegment) -> Result<u64, Failure> {
+    let end = segment.index.footer().used_len;
+    let stride = usize::try_from((end / COMPACTION_SAMPLES).max(COMPACTED_BLOCK_BYTES))?;
+    let (mut before, mut after) = (0, Blocks::default());
+    for offset in (FIRST_FRAME_OFFSET..end).step_by(stride) {
+        let bytes =
+            read(segment.file.raw.as_ref(), offset, COMPACTED_BLOCK_BYTES.try_into()?).await?;
+        before += bytes.len() as u64;
+        after.add(&bytes, true)?;
+    }
+    Ok(100 * before.saturating_sub(after.finish()?) / before.max(1))
 }
 
 struct Trial<'a> {

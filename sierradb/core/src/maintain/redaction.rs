@@ -17,6 +17,7 @@ use std::time::Duration;
 use sierradb_io::{Io, Mono, Shutdown, mutant, site};
 
 use crate::base::extension;
+use crate::base::features::Features;
 use crate::base::feed::Feed;
 use crate::base::hash::{Term, stream_hash, term_hash};
 use crate::base::knobs::REDACTION_BATCH_EVENTS;
@@ -50,7 +51,7 @@ pub(crate) async fn keep_redacting(
     buckets: Arc<OpenBuckets>,
     stop: Shutdown,
 ) {
-    if stop.run_until_cancelled(feed.removals_enabled()).await.is_none() {
+    if stop.run_until_cancelled(feed.until_enabled(Features::allow_removals)).await.is_none() {
         return;
     }
     let mut schedules: BTreeMap<u16, Schedule> = BTreeMap::new();

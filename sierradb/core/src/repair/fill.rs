@@ -17,6 +17,7 @@ use super::remains::{Known, Remain, Remains, visit_readable_frames};
 use super::removals::{RemovalLoss, Replays};
 use super::replace::{self, Replacement};
 use super::tail::{self, LostPartition};
+use crate::base::features::Features;
 use crate::base::limits::{START_READ_ATTEMPTS, START_READ_PAUSE};
 use crate::directory::data_dir::bucket_dir;
 use crate::directory::manifest::Manifest;
@@ -130,7 +131,7 @@ pub async fn accept_hole(io: &Io, dir: &Path, accepted: &HoleLoss) -> Result<(),
     }
     finish_overwrite(io, &case.dir).await?;
     replace::clear_new(io, &case.dir).await?;
-    let (last, rest) = match case.write(io, &ending).await {
+    let (last, rest) = match case.write(io, &ending, manifest.requires).await {
         Ok(written) => written,
         Err(error) => {
             replace::clear_new(io, &case.dir).await?; // free the space, as the disk may be full
@@ -394,6 +395,7 @@ impl<'a> Case<'a> {
         &self,
         io: &Io,
         ending: &[LogEntry],
+        features: Features,
     ) -> Result<(u64, Option<Rest>), RepairError> {
         // Placeholders must not get a later append time than the kept events after them. So cap the last known append
         // time at the time of the first kept event.
@@ -414,7 +416,7 @@ impl<'a> Case<'a> {
                 log.keep(&frame).await?;
                 kept_events += u64::from(frame.header.event_count);
             }
-            log.compact().await?;
+            log.compact(features).await?;
         }
         if kept_events != self.intact.map_or(self.ledger.kept_events, |(_, events)| events)
             || gaps.peek().is_some_and(|it| it.at_index < AT_END)
@@ -424,12 +426,12 @@ impl<'a> Case<'a> {
         for gap in gaps.filter(|_| !mutant!(io, repair_omits_last_gap)) {
             log.fill(gap).await?;
         }
-        log.compact().await?;
+        log.compact(features).await?;
         let rest = match self.intact {
             Some((rest, _)) => rest.step(io, &self.dir, &mut log, ending).await?,
             None => log.finish(ending, self.before.members_index).await.map(|()| None)?,
         };
-        log.compact().await?;
+        log.compact(features).await?;
         if rest.is_some() {
             relink::store_ending(io, &self.dir, ending).await?;
         }

@@ -11,6 +11,7 @@ use uuid::Uuid;
 use super::error::RepairError;
 use super::gaps::{Gap, LostRun};
 use crate::base::event::PLACEHOLDER_NAME;
+use crate::base::features::{Feature, Features};
 use crate::base::id::{uuid_to_partition_hash, uuid_v7_with_partition_hash_in};
 use crate::base::knobs::{MAX_STAND_INS_BYTES, REPAIR_COPY_BYTES};
 use crate::base::note::{self, NoteStream};
@@ -47,8 +48,8 @@ pub(super) struct NewLog<'a> {
     append_time_ns: u64,
     /// The space that removed events take up in the current segment.
     waste: Waste,
-    /// The full segments that wait for [`Self::compact`].
-    to_compact: Vec<u64>,
+    /// The full segments that wait for [`Self::compact`], and whether many of their events are removed.
+    to_compact: Vec<(u64, bool)>,
 }
 
 impl<'a> NewLog<'a> {
@@ -205,10 +206,12 @@ impl<'a> NewLog<'a> {
         Ok(self.active.end().end_offset)
     }
 
-    /// Compacts the full segments in which enough events are erased or trimmed. `reopen` cannot continue a compacted
-    /// segment.
-    pub(super) async fn compact(&mut self) -> Result<(), DiskError> {
-        for number in std::mem::take(&mut self.to_compact) {
+    /// Compacts the full segments in which enough events are erased or trimmed, or all of them in a database with
+    /// compression. `reopen` cannot continue a compacted segment.
+    pub(super) async fn compact(&mut self, features: Features) -> Result<(), DiskError> {
+        self.to_compact
+            .retain(|(_, has_waste)| *has_waste || features.contains(Feature::Compression));
+        for (number, _) in std::mem::take(&mut self.to_compact) {
             let name = new_name(number);
             match compact_file(self.io, self.dir, &name, number, |_, _| EventFlags::NONE).await {
                 Ok(()) => {}
@@ -244,9 +247,9 @@ impl<'a> NewLog<'a> {
         if !self.active.fits(len) {
             self.flush().await?;
             self.file.sync_data().await?;
-            if std::mem::take(&mut self.waste).is_worth_trying(self.active.end().end_offset) {
-                self.to_compact.push(self.number());
-            }
+            let has_waste =
+                std::mem::take(&mut self.waste).is_worth_trying(self.active.end().end_offset);
+            self.to_compact.push((self.number(), has_waste));
             self.active = ActiveSegment::new(self.active.roll().next_header());
             self.file = create(self.io, self.dir, &self.active).await?;
             self.pending = self.active.header().encode().to_vec();

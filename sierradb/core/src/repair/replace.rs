@@ -120,15 +120,16 @@ impl Replacement {
 
     /// Copies the remaining frames into the new segments, and deletes each intact old segment as soon as it is fully
     /// copied.
-    async fn copy_rest(&mut self, io: &Io, dir: &Path) -> Result<(), RepairError> {
+    async fn copy_rest(&mut self, io: &Io, root: &Path, dir: &Path) -> Result<(), RepairError> {
         let Some(rest) = self.rest else { return Ok(()) };
+        let features = Manifest::load(io, root).await?.map(|it| it.requires).unwrap_or_default();
         let ending = relink::load_ending(io, dir).await?;
         let mut log = NewLog::reopen(io, dir, self.last, rest.new_len).await?;
         loop {
             // The marker file now records the progress, so a resumed repair will not reread the copied old segments or
             // append to the full new ones. It is therefore safe to delete and compact them.
             rest.delete_before(io, dir, self.rest.map_or(u64::MAX, |it| it.segment)).await?;
-            log.compact().await?;
+            log.compact(features).await?;
             let Some(left) = self.rest else { return Ok(()) };
             self.rest = left.step(io, dir, &mut log, &ending).await?;
             self.last = log.number();
@@ -169,7 +170,7 @@ impl Replacement {
                 Some(_) | None => {}
             }
         }
-        self.copy_rest(io, dir).await?;
+        self.copy_rest(io, root, dir).await?;
         io.remove_if_present(&dir.join(ENDING_NAME)).await?;
         for number in segments_from(io, dir, self.first).await?.into_iter().rev() {
             if number > self.last || has(io, dir, &new_name(number)).await? {

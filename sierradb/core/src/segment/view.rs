@@ -46,7 +46,7 @@ impl SegmentView {
 
     /// Returns the file if it is compacted.
     pub(crate) fn compacted(&self) -> Option<Arc<CompactedFile>> {
-        self.state().compacted.clone()
+        self.state.read().unwrap_or_else(PoisonError::into_inner).compacted.clone()
     }
 
     /// Returns how many times the view's file or patches have been replaced.

@@ -6,6 +6,8 @@
 
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use sierradb_io::Io;
 use sierradb_protocol::{ExpectedVersion, KeyRule, PartitionId};
@@ -199,6 +201,12 @@ impl Database {
     /// has so many partitions that no ids remain for hidden ones.
     pub fn hidden_partition(&self, bucket_id: u16) -> Option<PartitionId> {
         self.store.hidden_partition(bucket_id)
+    }
+
+    /// Has sealed segments compressed once their last append is `age` old and [`Feature::Compression`] is enabled.
+    pub fn compress_after(&self, age: Duration) {
+        let age_ns = u64::try_from(age.as_nanos()).unwrap_or(u64::MAX);
+        self.store.compress_after_ns.store(age_ns, Ordering::Relaxed);
     }
 
     /// The features that the manifest requires.

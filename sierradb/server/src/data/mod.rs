@@ -5,6 +5,7 @@
 //! [`positions`] and [`whole`] combine reads of the store to find positions and the ends of transactions.
 
 pub(crate) mod client_port;
+pub(crate) mod compression;
 pub(crate) mod coordinator;
 pub(crate) mod marker;
 pub(crate) mod member;

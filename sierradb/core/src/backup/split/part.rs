@@ -35,8 +35,10 @@ impl<'a> Part<'a> {
         dir: &Path,
         start: Copied,
         removed: Option<&RemovalState>,
+        compresses: bool,
     ) -> Result<Self, BackupError> {
         let mut writer = LogWriter::open(io, dir, start).await?;
+        writer.compresses = compresses;
         if let Some(removed) = removed {
             writer.removed.partitions.clone_from(&removed.partitions);
         }

@@ -35,7 +35,7 @@ impl DataFile {
         stable_end: u64,
     ) -> Arc<Self> {
         let raw: Arc<dyn File> = view.clone();
-        let data = CachedFile::new(Arc::clone(&raw), cache, stable_end);
+        let data = CachedFile::new(Arc::clone(&view), cache, stable_end);
         Arc::new(Self {
             number,
             data,

@@ -5,7 +5,7 @@ use roaring::RoaringTreemap;
 use super::sets::{EventSet, Removed};
 use super::state::{Bugs, RemovalState};
 use crate::base::features::{Feature, Features};
-use crate::base::note::NoteStream;
+use crate::base::note::{ENABLED, NoteStream};
 use crate::base::removal::{Removal, Targets};
 use crate::segment::event_codec::{EventFlags, EventKeys, event_keys};
 use crate::segment::frame::{Frame, FrameHeader};
@@ -19,6 +19,15 @@ fn events(frame: &Frame) -> impl Iterator<Item = EventKeys<'_>> {
 /// because a client could imitate their partition key and stream id.
 pub(crate) fn has_notes(frame: &Frame, partition_count: u32) -> bool {
     frame.header.kind.has_events() && u32::from(frame.header.partition) >= partition_count
+}
+
+/// Whether `frame` has the note that enables `feature`.
+pub(crate) fn enables(frame: &Frame, partition_count: u32, feature: Feature) -> bool {
+    has_notes(frame, partition_count)
+        && events(frame).any(|note| {
+            note.stream_id == NoteStream::Features.id().as_bytes()
+                && note.name.strip_prefix(ENABLED.as_bytes()) == Some(feature.name().as_bytes())
+        })
 }
 
 /// Whether `frame` has a redacted event.

@@ -11,12 +11,13 @@
 //! links of all frames but the first. Both would not compress, and a reader computes them again.
 
 use std::ops::Range;
+use std::sync::{Mutex, PoisonError};
 
 use bytes::{Buf, BufMut, Bytes};
 use zstd::bulk::{Compressor, Decompressor};
 
 use crate::base::envelope;
-use crate::base::limits::{COMPACTED_BLOCK_BYTES, MAX_SEGMENT_SIZE_BYTES};
+use crate::base::limits::{MAX_COMPACTED_BLOCK_BYTES, MAX_SEGMENT_SIZE_BYTES};
 use crate::segment::around::PAGE_BYTES;
 use crate::segment::file::{
     FIRST_FRAME_OFFSET, SEGMENT_FIELDS_LEN, SEGMENT_HEADER_LEN, SegmentHeader,
@@ -33,6 +34,9 @@ pub(crate) const HEAD_LEN: usize = 36 + SEGMENT_FIELDS_LEN;
 
 /// The fastest zstd level. Higher levels do not compress the filler of redacted events any better.
 pub(crate) const ZSTD_LEVEL: i32 = 1;
+
+/// Idle decompressors, at most one per thread. On virtual machines, creating one takes longer than decoding a block.
+static DECOMPRESSORS: Mutex<Vec<Decompressor<'static>>> = Mutex::new(Vec::new());
 
 /// The header of a compacted segment file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -52,7 +56,7 @@ pub(crate) struct Block {
 }
 
 /// Returns the length of a byte range.
-pub(super) fn len_of(range: &Range<u64>) -> usize {
+pub(crate) fn len_of(range: &Range<u64>) -> usize {
     usize::try_from(range.end - range.start).unwrap_or(usize::MAX)
 }
 
@@ -108,7 +112,7 @@ impl Head {
         while !fields.is_empty() {
             let (original, stored) = (fields.try_get_u32_le().ok()?, fields.try_get_u32_le().ok()?);
             // Reject implausible block lengths. The largest frame is only slightly more than a quarter of a segment.
-            if !(1..=size / 2 + COMPACTED_BLOCK_BYTES).contains(&original.into()) {
+            if !(1..=size / 2 + MAX_COMPACTED_BLOCK_BYTES).contains(&original.into()) {
                 return None;
             }
             blocks.push(Block::after(blocks.last(), original.into(), stored.into()));
@@ -137,21 +141,15 @@ impl Block {
 
     /// Returns the frames of the block, or `None` if `stored` is corrupt.
     pub(crate) fn decode(&self, stored: &[u8]) -> Option<Vec<u8>> {
-        self.decode_with(&mut Decompressor::default(), stored)
-    }
-
-    /// Like `decode`, but reuses a zstd decompressor. On virtual machines, creating a decompressor takes longer than
-    /// decompressing a block.
-    pub(super) fn decode_with(
-        &self,
-        zstd: &mut Decompressor<'_>,
-        stored: &[u8],
-    ) -> Option<Vec<u8>> {
         let (crc, data) = stored.split_first_chunk()?;
         if u32::from_le_bytes(*crc) != checksum(self.original.start, data) {
             return None;
         }
-        let mut frames = zstd.decompress(data, len_of(&self.original)).ok()?;
+        let idle = || DECOMPRESSORS.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut zstd = idle().pop().unwrap_or_default();
+        let frames = zstd.decompress(data, len_of(&self.original));
+        idle().push(zstd);
+        let mut frames = frames.ok()?;
         let mut chain = None;
         for_each_header(&mut frames, |[_, header_crc, checked @ ..]| {
             let [_, _, link, ..] = checked;

@@ -1,5 +1,5 @@
-//! Compacted segments: sealed segments whose frames are compressed, so that the filler bytes that replace removed event
-//! content take almost no space.
+//! Compacted segments: sealed segments whose frames are compressed, because they are old or because events were removed
+//! from them. The filler bytes that replace removed content take almost no space.
 //!
 //! A compacted file keeps the name of its segment. `reader` exposes the original offsets and frames, so indexes,
 //! replication and backups need not know about compaction. `format` defines the file layout, and `writer` produces the
@@ -13,6 +13,7 @@
 pub(crate) mod format;
 mod offline;
 mod reader;
+mod table;
 mod writer;
 
 pub(crate) use offline::{Waste, compact_file};

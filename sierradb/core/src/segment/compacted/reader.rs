@@ -8,6 +8,7 @@ use bytes::{Bytes, BytesMut};
 use sierradb_io::{DiskError, DiskErrorKind, DiskFut, DiskOp, File, Fut};
 
 use super::format::{Block, HEAD_LEN, Head, len_of};
+use super::table::TablePage;
 use crate::segment::around::UNREADABLE;
 use crate::segment::file::{FIRST_FRAME_OFFSET, SEGMENT_MAGIC};
 
@@ -17,7 +18,7 @@ pub(crate) struct CompactedFile {
     file: Arc<dyn File>,
     path: PathBuf,
     pub(super) head: Head,
-    pub(super) blocks: Vec<Block>,
+    pages: Box<[TablePage]>,
 }
 
 impl CompactedFile {
@@ -35,9 +36,11 @@ impl CompactedFile {
         };
         let (len, mut outcome) = (file.len().await?, Ok(None));
         for table in head.tables().into_iter().filter(|table| table.end <= len) {
-            match read(file.as_ref(), &table).await.map(|bytes| head.decode_table(&bytes)) {
-                Ok(Some(blocks)) => {
-                    return Ok(Some(Arc::new(Self { file, path: path.to_owned(), head, blocks })));
+            let split =
+                |bytes: BytesMut| Some(TablePage::split(&bytes, &head.decode_table(&bytes)?));
+            match read(file.as_ref(), &table).await.map(split) {
+                Ok(Some(pages)) => {
+                    return Ok(Some(Arc::new(Self { file, path: path.to_owned(), head, pages })));
                 }
                 Ok(None) => {}
                 Err(error) => outcome = Err(error),
@@ -51,7 +54,11 @@ impl CompactedFile {
     /// # Errors
     /// Fails on a disk error.
     pub(crate) async fn has_intact_copies(&self) -> Result<bool, DiskError> {
-        for (place, expected) in self.head.copies(&self.blocks) {
+        let blocks = match self.all_blocks().await {
+            Err(error) if error.is_unreadable() => return Ok(false),
+            blocks => blocks?,
+        };
+        for (place, expected) in self.head.copies(&blocks) {
             match read(self.file.as_ref(), &place).await {
                 Err(error) if !error.is_unreadable() => return Err(error),
                 Ok(bytes) if bytes == expected => {}
@@ -63,7 +70,7 @@ impl CompactedFile {
 
     /// Returns the length of the segment before compaction.
     pub(crate) fn original_len(&self) -> u64 {
-        self.blocks.last().map_or(FIRST_FRAME_OFFSET, |last| last.original.end)
+        self.pages.last().map_or(FIRST_FRAME_OFFSET, |last| last.extent.original.end)
     }
 
     /// Returns the length of the compacted file on disk.
@@ -76,8 +83,56 @@ impl CompactedFile {
         self.head.filler_bytes
     }
 
+    pub(super) async fn all_blocks(&self) -> Result<Vec<Block>, DiskError> {
+        self.blocks(&(0..u64::MAX)).await
+    }
+
+    /// Returns the blocks that overlap `wanted`. A page of the table that is corrupt in both copies counts as one
+    /// block, which fails its checksum.
+    pub(crate) async fn blocks(&self, wanted: &Range<u64>) -> Result<Vec<Block>, DiskError> {
+        let mut blocks = Vec::new();
+        'pages: for (nth, page) in self.pages_of(wanted) {
+            let mut lost = Ok(page.extent.clone());
+            for table in self.head.tables() {
+                match read(self.file.as_ref(), &page.place(nth, table.start)).await {
+                    Ok(rows) => {
+                        if let Some(found) = page.decode(&rows, wanted) {
+                            blocks.extend(found);
+                            continue 'pages;
+                        }
+                    }
+                    Err(error) => lost = Err(error),
+                }
+            }
+            blocks.push(lost?);
+        }
+        Ok(blocks)
+    }
+
+    /// Like [`Self::blocks`], but returns `None` instead of waiting or failing.
+    pub(crate) fn try_blocks(&self, wanted: &Range<u64>) -> Option<Vec<Block>> {
+        let mut blocks = Vec::new();
+        for (nth, page) in self.pages_of(wanted) {
+            let rows = self.try_stored(&page.place(nth, self.head.table_offset))?;
+            blocks.extend(page.decode(&rows, wanted)?);
+        }
+        Some(blocks)
+    }
+
+    fn pages_of(&self, wanted: &Range<u64>) -> impl Iterator<Item = (usize, &TablePage)> {
+        let first = self.pages.partition_point(|it| it.extent.original.end <= wanted.start);
+        let end = self.pages.partition_point(|it| it.extent.original.start < wanted.end);
+        self.pages.iter().enumerate().take(end).skip(first)
+    }
+
+    /// Reads a range of the stored file if it is in the page cache. On Linux, a miss starts read-ahead for it.
+    pub(crate) fn try_stored(&self, range: &Range<u64>) -> Option<BytesMut> {
+        let mut bytes = BytesMut::zeroed(len_of(range));
+        (self.file.try_read_at(&mut bytes, range.start).ok()?? == bytes.len()).then_some(bytes)
+    }
+
     /// Reads a block without decoding it.
-    pub(super) async fn stored(&self, block: &Block) -> Result<BytesMut, DiskError> {
+    pub(crate) async fn stored(&self, block: &Block) -> Result<BytesMut, DiskError> {
         read(self.file.as_ref(), &block.stored).await
     }
 
@@ -92,16 +147,13 @@ impl CompactedFile {
                 &self.head.segment.encode().slice(part_of(&(0..FIRST_FRAME_OFFSET))),
             );
         }
-        let first = self.blocks.partition_point(|block| block.original.end <= range.start);
-        let end = self.blocks.partition_point(|block| block.original.start < range.end);
-        let mut zstd = zstd::bulk::Decompressor::default();
-        let blocks = self.blocks.get(first..end).unwrap_or_default();
+        let blocks = self.blocks(&range).await?;
         let Some((first, last)) = blocks.first().zip(blocks.last()) else { return Ok(()) };
         // The blocks are adjacent in the file, so one read fetches them all.
         let mut rest = read(self.file.as_ref(), &(first.stored.start..last.stored.end)).await?;
         for block in blocks {
             let stored = rest.split_to(len_of(&block.stored).min(rest.len()));
-            let (frames, part) = (block.decode_with(&mut zstd, &stored), part_of(&block.original));
+            let (frames, part) = (block.decode(&stored), part_of(&block.original));
             match frames.as_ref().and_then(|frames| frames.get(part.clone())) {
                 Some(bytes) => out.extend_from_slice(bytes),
                 None => out.resize(out.len() + part.len(), UNREADABLE),

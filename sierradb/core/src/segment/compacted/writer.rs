@@ -276,8 +276,8 @@ pub(crate) async fn rewrite<'a>(
 ) -> Result<Replacement<'a>, CompactError> {
     let (mut draft, mut zstd) =
         (Replacement::create(io, dir, number).await?, Compressor::new(ZSTD_LEVEL)?);
-    let mut checksums = Vec::with_capacity(old.blocks.len());
-    for block in &old.blocks {
+    let mut checksums = Vec::new();
+    for block in &old.all_blocks().await? {
         let mut stored = Vec::from(
             old.stored(block)
                 .await
@@ -292,7 +292,7 @@ pub(crate) async fn rewrite<'a>(
         draft.push(len_of(&block.original), &stored).await?;
     }
     let new = draft.finish(old.head.segment, old.filler_bytes()).await?;
-    for (block, checksum) in new.blocks.iter().zip(checksums) {
+    for (block, checksum) in draft.blocks.iter().zip(checksums) {
         if crc32c::crc32c(&new.stored(block).await?) != checksum {
             return Err(CompactError::Unverified);
         }
@@ -316,7 +316,7 @@ pub(crate) async fn expand(
     let expanded = async {
         let mut draft = Replacement::create(io, dir, number).await?;
         draft.file.write_all_at(vec![old.head.segment.encode()], 0).await?;
-        for block in &old.blocks {
+        for block in &old.all_blocks().await? {
             let frames = read_with_retries(io, &old, block).await?;
             let frames = frames.unwrap_or_else(|| vec![UNREADABLE; len_of(&block.original)]);
             draft.push(frames.len(), &frames).await?;

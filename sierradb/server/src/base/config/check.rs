@@ -59,6 +59,8 @@ pub struct Config {
     pub scrub_bytes_per_second: u64,
     /// The time for which a trim can be undone.
     pub trim_grace: Duration,
+    /// The age at which sealed segments are compressed, if they are.
+    pub compress_after: Option<Duration>,
     /// The cluster settings; `None` for a standalone server.
     pub cluster: Option<ClusterConfig>,
     /// Threads for reads that miss the page cache.
@@ -352,6 +354,9 @@ pub fn check(mut loaded: Loaded, machine: &Machine) -> Result<Config, ConfigErro
         filter_bytes: settings.number("cache.filter_bytes"),
         head_bytes: settings.number("cache.head_bytes"),
         stream_bytes: settings.number("cache.stream_bytes"),
+        compress_after: settings
+            .is_chosen("segment.compress_after_ms")
+            .then(|| Duration::from_millis(settings.number("segment.compress_after_ms"))),
         trim_grace: Duration::from_millis(settings.number("trim.grace_ms")),
         scrub_interval: Duration::from_secs(settings.number("scrub.interval_hours") * 3_600),
         scrub_bytes_per_second: settings.number("scrub.bytes_per_second"),

@@ -246,6 +246,11 @@ pub const KEYS: &[Key] = &[
         "Hours between full checksum scans (scrubs) of all stored data. 0 disables periodic \
          scrubs",
     ),
+    key("segment.compress_after_ms", at_least(0), None).help(
+        "Milliseconds after its last append at which a sealed segment is compressed. If unset, \
+         segments are not compressed. Setting it enables the feature flag `compression`, which \
+         rules out a downgrade",
+    ),
     key("segment.preallocate", Kind::Word(&["zero", "reserve"]), Some("zero")).help(
         "How segment files are preallocated: `zero` writes zeros ahead of the log, which makes \
          fsync faster; `reserve` only reserves the space",
