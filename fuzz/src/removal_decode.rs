@@ -1,8 +1,8 @@
 //! Fuzzes the decoders for removal notes (internal log records), the files `redaction` and `removals`, and the `.seq`
-//! files of a backup.
+//! and `pruning` files of a backup.
 
-/// Adds a valid checksum to the input, and decodes it as a removal log record and as a `redaction`, `removals` and
-/// `.seq` file.
+/// Adds a valid checksum to the input, and decodes it as a removal log record and as a `redaction`, `removals`,
+/// `.seq` and `pruning` file.
 ///
 /// # Panics
 ///

@@ -3,7 +3,7 @@
 //!
 //! | Key | Value |
 //! |---|---|
-//! | `format` | 1, or 2 if the mirror has [notes](crate::base::note) or redacted events, which release 0.5.0 cannot restore |
+//! | `format` | 1, or 2 if the mirror has [notes](crate::base::note), redacted events or compacted segments, which release 0.5.0 cannot restore |
 //! | `database`, `partition_count`, `bucket_count`, `segment_size_bytes`, `max_transaction_bytes` | of the origin |
 //! | `bucket.<n>` | at the newest snapshot: segment, offset of the last frame, end offset, next log index, last term, chain, events |
 //! | `moment.<n>` | a snapshot: ms since 1970, then the events of each bucket; oldest first |
@@ -220,6 +220,12 @@ impl Catalog {
             let least = gaps.enumerate().min_by_key(|(_, gap)| *gap).map_or(0, |(at, _)| at);
             self.moments.remove(least + 1);
         }
+    }
+
+    /// Removes the snapshots from before `time_ms`, except the newest one. Returns their number.
+    pub(super) fn remove_before(&mut self, time_ms: u64) -> usize {
+        let old = self.moments.partition_point(|(taken_ms, _)| *taken_ms < time_ms);
+        self.moments.drain(..old.min(self.moments.len().saturating_sub(1))).count()
     }
 
     /// Replaces the catalog file `backup`. Durable on return.

@@ -71,7 +71,7 @@ impl<O: Origin> Run<'_, O> {
     /// Applies all unapplied tombstones. `old_snapshot` has the ends of the logs at the previous snapshot.
     pub(super) async fn erase(&mut self, old_snapshot: &[Copied]) -> Result<(), BackupError> {
         for (end, old) in self.catalog.logs.clone().into_iter().zip(old_snapshot) {
-            let (log, bucket_id) = (LogFiles::new(self.io, self.dir, end), end.place().bucket_id);
+            let (log, bucket_id) = (self.files(end), end.place().bucket_id);
             let Some(first) = self.catalog.unapplied(bucket_id) else { continue };
             let LogPlace { segment, index, .. } = old.place();
             let (all, earlier) = self.collect(&log, first, index).await?;
@@ -86,8 +86,7 @@ impl<O: Origin> Run<'_, O> {
             if self.disk.has_skipped_sync() && !all.targets.is_empty() {
                 self.catalog.add_unapplied(bucket_id, Unapplied { segment, index });
             }
-            self.save().await?;
-            self.catalog.store_spare(self.io, self.dir).await?;
+            self.save_both().await?;
         }
         Ok(())
     }
@@ -155,7 +154,7 @@ impl<O: Origin> Run<'_, O> {
     }
 
     /// Runs `work` on a segment. If the segment is corrupt, this repairs it and runs `work` once more.
-    async fn with_repair<T, F: Future<Output = Result<T, BackupError>>>(
+    pub(super) async fn with_repair<T, F: Future<Output = Result<T, BackupError>>>(
         &mut self,
         log: &LogFiles<'_>,
         number: u64,

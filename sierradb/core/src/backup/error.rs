@@ -50,6 +50,8 @@ pub enum BackupError {
     Unrestored { dir: PathBuf, cause: String },
     #[error("failed to write the compacted segment {path}: {cause}; check the disk, then retry", path = path.display())]
     Compaction { path: PathBuf, cause: String },
+    #[error("a backup with --keep has removed this snapshot from {dir} during the restore; restore a newer snapshot", dir = dir.display())]
+    Pruned { dir: PathBuf },
     #[error("cannot restore with {bucket_count} buckets: {cause}")]
     Split { bucket_count: u16, cause: String },
 }

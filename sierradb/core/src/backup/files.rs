@@ -19,6 +19,7 @@ use super::origin::{Frames, LogPlace};
 use super::report::Corruption;
 use super::source::{len_of, read_frames};
 use crate::base::limits::BACKUP_READ_ATTEMPTS;
+use crate::base::lines;
 use crate::directory::data_dir::bucket_dir;
 use crate::directory::log_ends::files_of;
 use crate::directory::offline::{finish_overwrite, open_segment};
@@ -158,6 +159,20 @@ impl<'a> LogFiles<'a> {
         Ok(compacted
             .filter(|it| it.stored_len() == stored_len)
             .map_or(stored_len, |it| it.original_len()))
+    }
+
+    /// Returns the stored length of a segment, or `None` if it is not compacted.
+    pub(super) async fn compacted_len(&self, number: u64) -> Result<Option<u64>, DiskError> {
+        Ok(self.open(number).await?.and_then(|view| view.compacted()).map(|it| it.stored_len()))
+    }
+
+    /// Reads a small file that only saves work. Returns `None` if it is missing or unreadable.
+    pub(super) async fn read_hint(&self, name: &str, max_len: usize) -> Option<Bytes> {
+        lines::read(self.io, &self.dir, name, max_len).await.ok()?
+    }
+
+    pub(super) async fn write_hint(&self, name: &str, bytes: Bytes) -> Result<(), BackupError> {
+        Ok(self.io.replace_file(&self.dir, name, bytes).await?)
     }
 
     /// Returns the log position at which a segment must end, or `None` if the next segment's header is corrupt.

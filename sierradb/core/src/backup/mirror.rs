@@ -9,7 +9,7 @@ use super::copy::Copied;
 use super::erasure::Tombstones;
 use super::error::BackupError;
 use super::files::{LogFiles, LogReader, TOO_SHORT};
-use super::origin::{Frames, LogPlace};
+use super::origin::{Frames, LogPlace, Moment};
 
 /// A backup directory with at least one snapshot, opened for reading without a lock.
 pub(super) struct Mirror<'a> {
@@ -37,6 +37,16 @@ impl<'a> Mirror<'a> {
             }
             Some(_) | None => Ok(Tombstones::default()),
         }
+    }
+
+    /// Fails if a backup run has pruned the snapshot `moment` since the mirror was opened. The frames that were read
+    /// meanwhile may then lack content.
+    pub(super) async fn require_unpruned(&self, moment: &Moment) -> Result<(), BackupError> {
+        let oldest = Self::open(self.io, self.dir).await?.catalog.moments().next();
+        if oldest.is_some_and(|it| it.event_count() > moment.event_count()) {
+            return Err(BackupError::Pruned { dir: self.dir.to_owned() });
+        }
+        Ok(())
     }
 
     /// Returns each bucket's log files, up to the newest snapshot.

@@ -15,7 +15,8 @@
 //! - The catalog refers only to durable data, so an interrupted run leaves all earlier snapshots restorable.
 //! - The frames of a listed snapshot change only by an erasure, which keeps their headers and has a journal. A repair or a
 //!   compaction replaces a segment atomically. Readers need no lock.
-//! - After a successful run, no file of the mirror holds content that was erased before the run. Trims are not applied.
+//! - After a successful run, no file of the mirror holds content that was erased before the run.
+//! - Trimmed content is dropped only with [`BackupOptions::keep`], and only once no snapshot needs it.
 //! - A repair keeps every intact frame of the mirror.
 //! - A mirror holds one history. A run fails if the origin is another database, or no longer continues the mirror's logs.
 //! - A partial restore never opens as a database, and a restore never includes an event from after its snapshot.
@@ -41,6 +42,8 @@ mod fork;
 pub(crate) mod fuzz;
 mod mirror;
 mod origin;
+mod prune;
+pub(crate) mod pruning_state;
 pub(crate) mod ranges;
 mod rebuild;
 mod report;
@@ -62,7 +65,7 @@ pub use fork::Fork;
 pub use origin::{Frames, LogPlace, Moment, Origin};
 pub use report::{Corruption, OnProgress, OnReport, Progress, Report};
 pub use restore::{RestoreOptions, Restored, restore, restore_with};
-pub use run::{BackedUp, back_up, back_up_with};
+pub use run::{BackedUp, BackupOptions, back_up, back_up_to, back_up_with};
 #[doc(hidden)]
 pub use {
     restore::restore_split,

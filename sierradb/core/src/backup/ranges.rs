@@ -10,19 +10,19 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use bytes::Bytes;
-use sierradb_io::DiskError;
 
+use super::error::BackupError;
 use super::files::{Goal, LogFiles};
 use crate::base::limits::MAX_RANGES_BYTES;
-use crate::base::{envelope, lines, varint};
+use crate::base::{envelope, varint};
 use crate::index::removed::EventSet;
 use crate::segment::frame::FrameHeader;
 
 pub(crate) const MAGIC: [u8; 8] = *b"SIERRSQ1";
 
 /// The sequences of each partition in one segment.
-#[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct Ranges(BTreeMap<u16, Range<u64>>);
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct Ranges(pub(super) BTreeMap<u16, Range<u64>>);
 
 impl Ranges {
     /// Adds the next frame of the segment.
@@ -41,12 +41,22 @@ impl Ranges {
         self.0.iter().map(|(partition, range)| events.count_in(*partition, range.clone())).sum()
     }
 
-    pub(crate) fn encode(&self, end: Goal) -> Bytes {
-        let ranges = self
-            .0
+    /// Returns each partition's number, first sequence and event count.
+    pub(super) fn numbers(&self) -> impl Iterator<Item = u64> {
+        self.0
             .iter()
-            .flat_map(|(partition, it)| [u64::from(*partition), it.start, it.end - it.start]);
-        let numbers = [end.next_index, end.chain.into()].into_iter().chain(ranges);
+            .flat_map(|(partition, it)| [u64::from(*partition), it.start, it.end - it.start])
+    }
+
+    /// Decodes the [numbers](Self::numbers) of one more partition.
+    pub(super) fn take(&mut self, rest: &mut &[u8]) -> Option<()> {
+        let (partition, first) = (varint::take(rest)?.try_into().ok()?, varint::take(rest)?);
+        self.0.insert(partition, first..first.checked_add(varint::take(rest)?)?);
+        Some(())
+    }
+
+    pub(crate) fn encode(&self, end: Goal) -> Bytes {
+        let numbers = [end.next_index, end.chain.into()].into_iter().chain(self.numbers());
         envelope::wrap(MAGIC, |out| numbers.for_each(|number| varint::put(out, number)))
     }
 
@@ -56,15 +66,14 @@ impl Ranges {
             Goal { next_index: varint::take(rest)?, chain: varint::take(rest)?.try_into().ok()? };
         let mut ranges = Self::default();
         while !rest.is_empty() {
-            let (partition, first) = (varint::take(rest)?.try_into().ok()?, varint::take(rest)?);
-            ranges.0.insert(partition, first..first.checked_add(varint::take(rest)?)?);
+            ranges.take(rest)?;
         }
         Some((ranges, end))
     }
 
     /// Reads the `.seq` file of a segment. Returns `None` if the file is missing, corrupt or stale.
     pub(super) async fn load(log: &LogFiles<'_>, number: u64) -> Option<Self> {
-        let bytes = lines::read(log.io, &log.dir, &name(number), MAX_RANGES_BYTES).await.ok()??;
+        let bytes = log.read_hint(&name(number), MAX_RANGES_BYTES).await?;
         let (ranges, end) = Self::decode(&bytes)?;
         (log.goal_of(number).await.ok()?? == end).then_some(ranges)
     }
@@ -74,8 +83,8 @@ impl Ranges {
         log: &LogFiles<'_>,
         number: u64,
         end: Goal,
-    ) -> Result<(), DiskError> {
-        log.io.replace_file(&log.dir, &name(number), self.encode(end)).await
+    ) -> Result<(), BackupError> {
+        log.write_hint(&name(number), self.encode(end)).await
     }
 }
 

@@ -63,6 +63,18 @@ pub enum Report {
         /// An upper bound on the total number of bytes to search.
         total_bytes: u64,
     },
+    /// Snapshots were removed because of their age.
+    SnapshotsRemoved {
+        /// The number of removed snapshots.
+        snapshots: usize,
+    },
+    /// The segments of one bucket are being compressed, without the content that no snapshot needs.
+    Pruning {
+        /// Bytes that were rewritten.
+        bytes: u64,
+        /// The total number of bytes to rewrite.
+        total_bytes: u64,
+    },
 }
 
 /// A callback that receives progress reports and warnings.

@@ -242,6 +242,7 @@ async fn build(
         };
         store_state(io, dir, &end, &manifest).await?;
     }
+    mirror.require_unpruned(&moment).await?;
     let mut database = open_indexed(io, dir, sizes, on_report).await?;
     let (mut holes, mut removal_losses) = (Vec::new(), Vec::new());
     if !corrupt_buckets.is_empty() {
@@ -305,8 +306,7 @@ async fn read_removals(
     on_report: OnReport<'_>,
 ) -> Result<Vec<(Tombstones, Option<Trims>)>, BackupError> {
     let (logs, mut removals, mut done_bytes) = (mirror.logs(), Vec::new(), 0);
-    let bytes_before =
-        |place: LogPlace| (place.segment - 1) * moment.segment_size_bytes + place.offset;
+    let bytes_before = |place: LogPlace| place.bytes_before(moment.segment_size_bytes);
     let total_bytes = logs.iter().map(|log| bytes_before(log.end.place())).sum();
     for (log, events) in logs.iter().zip(moment.events.clone()) {
         let (unapplied, mut trims) = (mirror.unapplied(log.end).await?, None);

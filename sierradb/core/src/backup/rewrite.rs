@@ -6,14 +6,14 @@ use sierradb_io::{Io, OpenOptions, site};
 
 use super::LogPlace;
 use super::error::BackupError;
-use super::files::{LogFiles, TOO_SHORT};
+use super::files::{LogFiles, MISSING, TOO_SHORT};
 use super::ranges::Ranges;
 use crate::base::knobs::REDACTION_BATCH_EVENTS;
 use crate::directory::journal::Journal;
 use crate::directory::overwrite::{OverwriteError, overwrite, view_of};
 use crate::index::removed::{EventSet, RemovalState};
 use crate::segment::around::Unreadable;
-use crate::segment::compacted::{CompactError, compact_file};
+use crate::segment::compacted::{CompactError, compact_file, compact_within};
 use crate::segment::file::{ActiveSegment, SegmentFile};
 use crate::segment::frame::{self, Frame};
 use crate::segment::patch::FramePatch;
@@ -131,6 +131,28 @@ pub(super) async fn compact_segment(
     let outcome = compact_file(io, dir, &name, number, flags_of).await;
     io.mark(site!("backup.segment_compacted"));
     outcome.map_err(|error| failure(&dir.join(name), error))
+}
+
+/// Like [`compact_segment`], but for any full segment of a backup, and however little that saves.
+///
+/// # Errors
+/// Fails with [`BackupError::NoFrame`] if the segment is corrupt, or with a disk error.
+pub(super) async fn prune_segment(
+    log: &LogFiles<'_>,
+    number: u64,
+    removed: &RemovalState,
+) -> Result<(), BackupError> {
+    let place = LogPlace { segment: number, offset: 0, ..log.end.place() };
+    let flags_of = |partition, sequence| removed.final_flags(partition, sequence);
+    let (name, source) = (
+        SegmentFile::Log.name(number),
+        log.open(number).await?.ok_or_else(|| place.lacks(MISSING))?,
+    );
+    let outcome = compact_within(log.io, &log.dir, &name, number, source, u64::MAX, flags_of).await;
+    outcome.map_err(|error| match error {
+        CompactError::Header(_) | CompactError::Frames(_) => place.lacks(error),
+        error => failure(&log.path(number), error),
+    })
 }
 
 fn failure(path: &Path, error: CompactError) -> BackupError {

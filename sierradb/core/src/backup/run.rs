@@ -5,9 +5,11 @@
 //! 3. Copy the new frames, saving a resume point every [`BACKUP_SAVE_INTERVAL`].
 //! 4. Add the snapshot to the catalog.
 //! 5. Apply new tombstones to the frames that earlier runs copied.
-//! 6. Verify a fraction of the old data. This comes last so that it never delays backing up new events.
+//! 6. Verify a fraction of the old data. This comes late so that it never delays backing up new events.
+//! 7. [Prune](super::prune) the backup, if the caller asks for that.
 
 use std::path::Path;
+use std::time::Duration;
 
 use sierradb_io::{Io, Mono, mutant};
 
@@ -33,6 +35,17 @@ pub struct BackedUp {
     pub added: Progress,
 }
 
+/// The settings of a backup run.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct BackupOptions {
+    /// The rate limit for copying.
+    pub pace: Pace,
+    /// If set, snapshots older than this are removed, with the trimmed content that only they need, and full segments
+    /// are compressed. The newest snapshot always stays.
+    pub keep: Option<Duration>,
+}
+
 /// The state of one backup run, during which the backup directory is locked.
 pub(super) struct Run<'a, O> {
     pub(super) io: &'a Io,
@@ -41,6 +54,9 @@ pub(super) struct Run<'a, O> {
     pub(super) origin: Paced<'a, O>,
     pub(super) catalog: Catalog,
     pub(super) on_report: OnReport<'a>,
+    keep: Option<Duration>,
+    /// The oldest snapshot when the run began.
+    pub(super) oldest_at_start: Option<Moment>,
     saved_at: Mono,
     /// Whether this run marked a segment as corrupt while copying new frames.
     has_new_suspects: bool,
@@ -72,6 +88,20 @@ pub async fn back_up_with(
     pace: Pace,
     on_report: OnReport<'_>,
 ) -> Result<BackedUp, BackupError> {
+    back_up_to(io, origin, dir, BackupOptions { pace, keep: None }, on_report).await
+}
+
+/// Like [`back_up_with`], with all options.
+///
+/// # Errors
+/// Fails like [`back_up`].
+pub async fn back_up_to(
+    io: &Io,
+    origin: &mut impl Origin,
+    dir: &Path,
+    BackupOptions { pace, keep }: BackupOptions,
+    on_report: OnReport<'_>,
+) -> Result<BackedUp, BackupError> {
     let (disk, io) = TargetDisk::wrap(io);
     let (disk, io) = (&*disk, &io);
     if Catalog::load(io, dir).await?.is_none() {
@@ -93,15 +123,30 @@ pub async fn back_up_with(
         Some(_) | None => Catalog::new(&moment),
     };
     let origin = Paced::new(io, origin, pace);
-    let saved_at = io.clock().now();
-    let mut run =
-        Run { io, disk, dir, origin, catalog, on_report, saved_at, has_new_suspects: false };
+    let (saved_at, oldest_at_start) = (io.clock().now(), catalog.moments().next());
+    let mut run = Run {
+        io,
+        disk,
+        dir,
+        origin,
+        catalog,
+        on_report,
+        keep,
+        oldest_at_start,
+        saved_at,
+        has_new_suspects: false,
+    };
     let added = run.add(&moment).await?;
     disk.report(run.on_report);
     Ok(BackedUp { moment, added })
 }
 
-impl<O: Origin> Run<'_, O> {
+impl<'a, O: Origin> Run<'a, O> {
+    /// Returns the files of the log that ends at `end`.
+    pub(super) fn files(&self, end: Copied) -> LogFiles<'a> {
+        LogFiles::new(self.io, self.dir, end)
+    }
+
     async fn add(&mut self, moment: &Moment) -> Result<Progress, BackupError> {
         if let Some(fault) = self.catalog.fault.take() {
             (self.on_report)(Report::SpareCatalogUsed(fault));
@@ -112,18 +157,23 @@ impl<O: Origin> Run<'_, O> {
         // data that is truncated below.
         self.save().await?;
         self.repair_suspects().await?;
+        if let Some(keep) = self.keep {
+            self.prepare_pruning(moment, keep).await?;
+        }
         let (old_ends, old_snapshot) = (self.catalog.ends(), self.catalog.logs.clone());
         let previous_ms = self.catalog.moments().next_back().map(|previous| previous.time_ms);
         let added = self.copy(moment).await?;
         self.catalog.add(moment);
-        self.save().await?;
-        self.catalog.store_spare(self.io, self.dir).await?;
+        self.save_both().await?;
         if self.has_new_suspects {
             self.repair_suspects().await?;
         }
         self.erase(&old_snapshot).await?;
         let elapsed_ms = previous_ms.map_or(0, |it| moment.time_ms.saturating_sub(it));
         self.reread(&old_ends, elapsed_ms).await?;
+        if let Some(keep) = self.keep {
+            self.prune(moment, keep).await?;
+        }
         Ok(added)
     }
 
@@ -185,6 +235,7 @@ impl<O: Origin> Run<'_, O> {
         let mut progress = Progress { total_events, ..Progress::default() };
         for (log, events) in ends.into_iter().zip(moment.events.clone()) {
             let mut writer = LogWriter::open(self.io, self.dir, log).await?;
+            writer.compresses = self.keep.is_some();
             // The end positions of completed segments. They enter the catalog only with a resume point, after a sync,
             // because the catalog can be saved at any time.
             let mut full_segments = Vec::new();
@@ -197,7 +248,7 @@ impl<O: Origin> Run<'_, O> {
                     // Compaction found corruption in frames that an earlier backup run copied. Mark the segment for
                     // repair.
                     Err(BackupError::Compaction { .. }) => {
-                        LogFiles::new(self.io, self.dir, writer.log).mark(place.segment).await?;
+                        self.files(writer.log).mark(place.segment).await?;
                         self.has_new_suspects = true;
                     }
                     compacted => compacted?,
@@ -251,6 +302,12 @@ impl<O: Origin> Run<'_, O> {
 
     pub(super) fn is_save_due(&self) -> bool {
         self.io.clock().now().since(self.saved_at) >= BACKUP_SAVE_INTERVAL
+    }
+
+    /// Stores the catalog and its spare copy.
+    pub(super) async fn save_both(&mut self) -> Result<(), BackupError> {
+        self.save().await?;
+        Ok(self.catalog.store_spare(self.io, self.dir).await?)
     }
 
     /// Stores the catalog. Everything that it refers to must be durable already.

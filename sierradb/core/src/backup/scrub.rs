@@ -43,7 +43,7 @@ impl<O: Origin> Run<'_, O> {
         let mut jobs = Vec::new();
         for log in self.catalog.ends() {
             let end = log.place();
-            let files = LogFiles::new(self.io, self.dir, log);
+            let files = self.files(log);
             files.clean_up().await?;
             let listing = files.list().await?;
             for number in 1..=log.last_segment() {
@@ -143,7 +143,7 @@ impl<O: Origin> Run<'_, O> {
         done_bytes: u64,
         total_bytes: u64,
     ) -> Result<(), BackupError> {
-        let files = LogFiles::new(self.io, self.dir, job.log);
+        let files = self.files(job.log);
         let mut number = job.number;
         let mut start = loop {
             match files.start_of(number).await? {

@@ -122,6 +122,11 @@ impl LogPlace {
         Self { segment: self.segment.saturating_add(1), offset: FIRST_FRAME_OFFSET, ..self }
     }
 
+    /// Returns about how many bytes of the log precede this position.
+    pub(super) fn bytes_before(self, segment_size_bytes: u64) -> u64 {
+        (self.segment - 1) * segment_size_bytes + self.offset
+    }
+
     pub(super) fn lacks(self, cause: impl ToString) -> BackupError {
         BackupError::NoFrame { place: self, cause: cause.to_string() }
     }

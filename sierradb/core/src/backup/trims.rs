@@ -17,11 +17,11 @@ use crate::segment::file::ActiveSegment;
 use crate::segment::frame::{self, Frame};
 
 /// The erasure and trim state that results from replaying a prefix of one log.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct Trims {
     pub(super) state: RemovalState,
     /// The events whose content a compaction has dropped.
-    compacted: EventSet,
+    pub(super) compacted: EventSet,
     /// The total number of events in the frames added so far.
     pub(super) events: u64,
 }
@@ -42,6 +42,13 @@ impl Trims {
         events.len()
     }
 
+    /// Returns the events whose trims are final, but which still have their content.
+    pub(super) fn expired(&self) -> EventSet {
+        let mut events = self.state.select(|it| &it.trimmed - &it.undoable);
+        events.subtract(&self.compacted);
+        events
+    }
+
     /// Reads the first `events` events of `log`. `start` must be the empty log. `on_read` receives the position after
     /// each read.
     ///
@@ -53,22 +60,37 @@ impl Trims {
         events: u64,
         on_read: &mut (dyn FnMut(LogPlace) + Send),
     ) -> Result<Self, BackupError> {
-        let (mut trims, mut segment, mut reader) = (Self::default(), start.segment, log.reader());
-        while trims.events < events {
-            let frames = frames_after(&mut reader, LogPlace::end_of(&segment)).await?;
+        let (mut trims, mut segment) = (Self::default(), start.segment);
+        trims.advance(log, &mut segment, events, &mut |_, _| {}, on_read).await?;
+        Ok(trims)
+    }
+
+    /// Continues [`Self::read`] at the end of `segment`. `visit` receives each frame with its segment number.
+    pub(super) async fn advance(
+        &mut self,
+        log: &LogFiles<'_>,
+        segment: &mut ActiveSegment,
+        events: u64,
+        visit: &mut (dyn FnMut(u64, &Frame) + Send),
+        on_read: &mut (dyn FnMut(LogPlace) + Send),
+    ) -> Result<(), BackupError> {
+        let mut reader = log.reader();
+        while self.events < events {
+            let frames = frames_after(&mut reader, LogPlace::end_of(segment)).await?;
             if frames.segment != segment.header().number {
-                segment = ActiveSegment::new(segment.roll().next_header());
+                *segment = ActiveSegment::new(segment.roll().next_header());
             }
             for frame in frame::all(&frames.bytes) {
-                if trims.events < events {
-                    let place = LogPlace::end_of(&segment);
+                if self.events < events {
+                    let place = LogPlace::end_of(segment);
                     segment.follow(&frame.header, place.offset).map_err(|it| place.lacks(it))?;
-                    trims.add(log, &frame);
+                    self.add(log, &frame);
+                    visit(place.segment, &frame);
                 }
             }
-            on_read(LogPlace::end_of(&segment));
+            on_read(LogPlace::end_of(segment));
         }
-        Ok(trims)
+        Ok(())
     }
 
     /// Like [`Self::read`], but skips corrupt frames. Erasures and trims recorded in corrupt frames are treated as

@@ -457,6 +457,12 @@ pub(crate) const MAX_RANGES_BYTES: usize = 2 << 20;
 /// overwriting the frame.
 pub(crate) const BACKUP_READ_ATTEMPTS: u32 = 3;
 
+/// Pruning rewrites a compressed segment once its expired events may take this share of it.
+pub(crate) const PRUNE_SHARE_PERCENT: u64 = 10;
+
+/// If a backup's disk has room for fewer segments than this, a run also prunes before it copies.
+pub(crate) const PRUNE_FIRST_SEGMENTS: u64 = 16;
+
 /// The maximum number of snapshots in a backup. Beyond that, older ones are thinned out.
 pub const BACKUP_MOMENTS: usize = 256;
 

@@ -5,16 +5,19 @@ use bytes::Bytes;
 use sierradb_protocol::PartitionId;
 
 use super::redaction::sample_frame;
+use crate::backup::pruning_state::{self, PruningState};
 use crate::backup::ranges::{self, Ranges};
 use crate::base::removal::{Removal, Targets};
 use crate::base::{envelope, varint};
 use crate::directory::journal::{self, Journal};
 use crate::index::removed::{EventSet, RemovalState, file};
+use crate::segment::file::SegmentHeader;
 
 const NOTE_NAMES: [&str; 4] = ["erased", "trimmed", "restored", "elapsed"];
 
 /// Decodes `bytes` as the payload of each kind of removal log record. Also adds a valid checksum and decodes them as a
-/// redaction journal, a removal state file and a sequence ranges file. Returns how many decoders accept the input.
+/// redaction journal, a removal state file, and the `.seq` and `pruning` files of a backup.
+/// Returns how many decoders accept the input.
 ///
 /// # Panics
 /// Panics if a decoded value changes in a round trip, or gives inconsistent results when used.
@@ -22,7 +25,12 @@ pub fn check_removal_formats(bytes: &[u8]) -> usize {
     let notes = NOTE_NAMES.map(|name| check_note(name, bytes));
     notes
         .into_iter()
-        .chain([check_journal(bytes), check_state(bytes), check_ranges(bytes)])
+        .chain([
+            check_journal(bytes),
+            check_state(bytes),
+            check_ranges(bytes),
+            check_pruning(bytes),
+        ])
         .flatten()
         .count()
 }
@@ -63,6 +71,18 @@ fn check_state(content: &[u8]) -> Option<()> {
     Some(())
 }
 
+fn check_pruning(content: &[u8]) -> Option<()> {
+    // The file ends with a `removals` file, whose own checksum a fuzzer would hardly find.
+    let content = [content, &RemovalState::default().encode()].concat();
+    let encoded = empty_pruning().decode(&sealed(pruning_state::MAGIC, &content))?.encode();
+    assert_eq!(empty_pruning().decode(&encoded).map(|it| it.encode()), Some(encoded));
+    Some(())
+}
+
+fn empty_pruning() -> PruningState {
+    PruningState::new(uuid::Uuid::nil(), SegmentHeader::first(1, 1 << 20, 32))
+}
+
 fn check_ranges(content: &[u8]) -> Option<()> {
     let (ranges, end) = Ranges::decode(&sealed(ranges::MAGIC, content))?;
     assert!(ranges.count(&sample_events()) <= sample_events().len());
@@ -101,10 +121,16 @@ pub fn sample_removal_formats() -> Vec<(&'static str, Vec<u8>)> {
         sample_events().redact(&sample_frame(None)).map(|it| it.into_patch()).into_iter().collect();
     let mut ranges = Vec::new();
     [9, 77, 0, 100, 20, 1, 0, 3].into_iter().for_each(|number| varint::put(&mut ranges, number));
+    let mut pruning = vec![0; 16];
+    [0, 1, 5_000, 9, 2, 77, 20, 300, 1, 0, 0, 20]
+        .into_iter()
+        .for_each(|number| varint::put(&mut pruning, number));
+    sample_events().put(&mut pruning);
     let files = [
         ("journal", content_of(&Journal { segment: 1, frames }.encode())),
         ("removals", content_of(&with_notes(RemovalState::default(), &sample_notes()).encode())),
         ("ranges", ranges),
+        ("pruning", pruning),
     ];
     let notes =
         sample_notes().map(|note| note.encode()).map(|(name, payload)| (name, payload.to_vec()));
@@ -130,6 +156,7 @@ mod tests {
                 "journal" => check_journal(&bytes),
                 "removals" => check_state(&bytes),
                 "ranges" => check_ranges(&bytes),
+                "pruning" => check_pruning(&bytes),
                 note => check_note(note, &bytes),
             };
             assert!(accepted.is_some(), "{name}");

@@ -16,7 +16,13 @@ use crate::roles::files::{Contents, View};
 use crate::violation::Checked;
 
 pub(super) fn check_args(mirror: &View) -> BackupArgs {
-    BackupArgs { target: mirror.dir.clone(), rate: 32, check: true, server: ServerArgs::default() }
+    BackupArgs {
+        target: mirror.dir.clone(),
+        rate: 32,
+        keep: None,
+        check: true,
+        server: ServerArgs::default(),
+    }
 }
 
 /// Checks that the tool failed with the right error for a mirror that has no usable snapshot.

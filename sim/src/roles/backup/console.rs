@@ -151,6 +151,7 @@ impl Output {
                 Report::Erasing { bytes, total_bytes } => {
                     ("applying erasures", bytes, bytes, total_bytes)
                 }
+                Report::Pruning { bytes, total_bytes } => ("pruning", bytes, bytes, total_bytes),
                 Report::Indexing { bytes, total_bytes } => ("indexing", bytes, bytes, total_bytes),
                 _ => {
                     let text = warning(report);
@@ -188,6 +189,7 @@ fn warning(report: &Report) -> String {
         Report::FetchedWithoutContent { path, .. } => {
             format!("{} were fetched without their content", path.display())
         }
+        Report::SnapshotsRemoved { snapshots } => format!("removed {snapshots} snapshots"),
         Report::SpareCatalogUsed(_) => "using its spare copy".to_owned(),
         Report::DirectoriesNotSynced => "cannot sync directories".to_owned(),
         _ => String::new(),

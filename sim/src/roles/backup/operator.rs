@@ -195,7 +195,7 @@ impl<'a> Operator<'a> {
         let (user, password) = self.seat.stage.login.clone().unzip();
         let server = ServerArgs { server: Some(address), user, password, ..ServerArgs::default() };
         let rate = pick(draw, &[0, 1, 1, 2, 32]);
-        BackupArgs { target: target.dir.clone(), rate, check: false, server }
+        BackupArgs { target: target.dir.clone(), rate, keep: None, check: false, server }
     }
 
     /// Cuts the power to discard unsynced data, then applies `change` to the backup directory.

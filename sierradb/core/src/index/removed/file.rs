@@ -82,6 +82,16 @@ impl RemovalState {
     }
 }
 
+impl EventSet {
+    pub(crate) fn put(&self, out: &mut Vec<u8>) {
+        put_set(out, self.0.iter());
+    }
+
+    pub(crate) fn take(rest: &mut &[u8]) -> Option<Self> {
+        take_set(rest)
+    }
+}
+
 fn put_set<'a>(
     out: &mut Vec<u8>,
     sets: impl Iterator<Item = (&'a u16, &'a RoaringTreemap)> + Clone,

@@ -60,6 +60,22 @@ impl EventSet {
             .for_each(|(partition, set)| *self.0.entry(partition).or_default() |= set);
     }
 
+    /// Returns the events whose sequences lie in the range of their partition.
+    pub(crate) fn within(&self, ranges: &BTreeMap<u16, Range<u64>>) -> Self {
+        let part = |(partition, range): (&u16, &Range<u64>)| {
+            let mut set = RoaringTreemap::new();
+            set.insert_range(range.clone());
+            set &= self.0.get(partition)?;
+            (!set.is_empty()).then_some((*partition, set))
+        };
+        Self(ranges.iter().filter_map(part).collect())
+    }
+
+    /// Stores runs of consecutive sequences compactly.
+    pub(crate) fn optimize(&mut self) {
+        self.0.values_mut().for_each(|set| _ = set.optimize());
+    }
+
     pub(crate) fn subtract(&mut self, other: &Self) {
         for (partition, removed) in &other.0 {
             let Some(set) = self.0.get_mut(partition) else { continue };

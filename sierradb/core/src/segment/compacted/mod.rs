@@ -16,6 +16,6 @@ mod reader;
 mod table;
 mod writer;
 
-pub(crate) use offline::{Waste, compact_file};
+pub(crate) use offline::{Waste, compact_file, compact_within};
 pub(crate) use reader::CompactedFile;
 pub(crate) use writer::{CompactError, Compactor, expand, remove_draft, rewrite};

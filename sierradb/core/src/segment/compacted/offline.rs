@@ -2,8 +2,9 @@
 //! original.
 
 use std::path::Path;
+use std::sync::Arc;
 
-use sierradb_io::{Io, OpenOptions};
+use sierradb_io::{File, Io, OpenOptions};
 
 use super::writer::{CompactError, Compactor, remove_draft};
 use crate::base::limits::COMPACTION_SHARE_PERCENT;
@@ -48,14 +49,31 @@ pub(crate) async fn compact_file(
     flags_of: impl Fn(u16, u64) -> EventFlags + Copy,
 ) -> Result<(), CompactError> {
     let file = io.disk().open(&dir.join(name), OpenOptions::READ).await?;
+    // Accept savings of only half of `COMPACTION_SHARE_PERCENT`. A server compares that threshold with an estimate, so
+    // it may have compacted the original segment for smaller actual savings.
+    let len = file.len().await?;
+    let max_len = len - (COMPACTION_SHARE_PERCENT * len).div_ceil(200);
+    compact_within(io, dir, name, number, file, max_len, flags_of).await
+}
+
+/// Like [`compact_file`], but reads the segment from `source`, and keeps the result if it has at most `max_len` bytes.
+///
+/// # Errors
+/// Fails like [`compact_file`].
+pub(crate) async fn compact_within(
+    io: &Io,
+    dir: &Path,
+    name: &str,
+    number: u64,
+    source: Arc<dyn File>,
+    max_len: u64,
+    flags_of: impl Fn(u16, u64) -> EventFlags + Copy,
+) -> Result<(), CompactError> {
     let compacted = async {
-        let len = file.len().await?;
-        let mut compactor = Compactor::begin(io, dir, number, file).await?;
+        let mut compactor = Compactor::begin(io, dir, number, source).await?;
         while !compactor.step(flags_of).await? {}
         let replacement = compactor.finish();
-        // Accept savings of only half of `COMPACTION_SHARE_PERCENT`. A server compares that threshold with an estimate,
-        // so it may have compacted the original segment for smaller actual savings.
-        if 200 * len.saturating_sub(replacement.stored_len()) >= COMPACTION_SHARE_PERCENT * len {
+        if replacement.stored_len() <= max_len {
             replacement.install_as(name).await?;
         }
         Ok(())

@@ -5,12 +5,14 @@ mod remote;
 
 use std::io::Write;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use clap::Args;
 use indicatif::{HumanBytes, HumanCount};
 use sierradb::DatabaseOptions;
 use sierradb::backup::{
-    self, BackupError, Inspection, Moment, Pace, Report, RestoreOptions, Restored, Split,
+    self, BackupError, BackupOptions, Inspection, Moment, Pace, Report, RestoreOptions, Restored,
+    Split,
 };
 use sierradb::repair::{HoleLoss, LOST_EVENT_NAME, LostPartition};
 use sierradb_io::Io;
@@ -20,7 +22,7 @@ use self::meter::Meter;
 use self::remote::Remote;
 use crate::cli::output::{DAMAGED, FAILED, describe_lost_notes, is_of_notes, write_removal_loss};
 use crate::cli::tool::console::{Console, Stdio};
-use crate::cli::tool::time::format_time;
+use crate::cli::tool::time::{format_time, parse_age};
 use crate::cli::tool::{ServerArgs, parse_time};
 use crate::services::groups::ProgressSplitter;
 
@@ -33,8 +35,12 @@ pub struct BackupArgs {
     /// Maximum copy rate in MiB per second; 0 means no limit
     #[arg(long, value_name = "MIB", default_value_t = 32, value_parser = clap::value_parser!(u64).range(..=1 << 20))]
     pub rate: u64,
+    /// Remove snapshots older than this (such as 30d or 12h), drop the trimmed events that only they need, and compress the
+    /// backup. The newest snapshot always stays
+    #[arg(long, value_name = "AGE", value_parser = parse_age)]
+    pub keep: Option<Duration>,
     /// Verify the whole backup instead of updating it, and list its snapshots and any corrupt files. Needs no server
-    #[arg(long, conflicts_with_all = ["server", "rate"])]
+    #[arg(long, conflicts_with_all = ["server", "rate", "keep"])]
     pub check: bool,
     /// The server to connect to
     #[command(flatten)]
@@ -90,10 +96,11 @@ pub async fn run_backup_on(
             |it| print_inspection(console, args, &it),
         );
     }
-    let (warn, pace) = (meter.printer(), Pace { bytes_per_second: args.rate << 20 });
+    let (warn, mut options) = (meter.printer(), BackupOptions::default());
+    (options.pace, options.keep) = (Pace { bytes_per_second: args.rate << 20 }, args.keep);
     let done = async {
         let mut origin = Remote::connect(io, &args.server, &warn).await?;
-        backup::back_up_with(io, &mut origin, &args.target, pace, &mut |it| meter.show(it)).await
+        backup::back_up_to(io, &mut origin, &args.target, options, &mut |it| meter.show(it)).await
     };
     let done = done.await;
     drop(meter);

@@ -34,6 +34,18 @@ pub fn parse_time(text: &str) -> Result<u64, String> {
         .and_then(in_range)
 }
 
+/// Parses a length of time such as `30d`. The unit `m` is refused, because it could mean minutes or months.
+pub(super) fn parse_age(text: &str) -> Result<std::time::Duration, String> {
+    const UNITS: [(&str, u64); 5] =
+        [("s", 1), ("min", 60), ("h", 3_600), ("d", 86_400), ("w", 604_800)];
+    let seconds = UNITS.iter().find_map(|(unit, seconds)| {
+        text.trim().strip_suffix(unit)?.trim_end().parse::<u64>().ok()?.checked_mul(*seconds)
+    });
+    seconds.map(std::time::Duration::from_secs).ok_or_else(|| {
+        "write a whole number with the unit s, min, h, d or w, such as 30d".to_owned()
+    })
+}
+
 /// Formats a time as ISO 8601 in UTC, which [`parse_time`] accepts.
 pub(super) fn format_time(time_ms: u64) -> String {
     let Ok(time) = OffsetDateTime::from_unix_timestamp_nanos(i128::from(time_ms) * 1_000_000)
@@ -133,6 +145,19 @@ fn in_range(millis: u64) -> Result<u64, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_age_needs_an_unambiguous_unit() {
+        let seconds = |text| parse_age(text).ok().map(|it| it.as_secs());
+        assert_eq!(
+            ["0s", "5min", "2 h", "30d", "1w"].map(seconds),
+            [0, 300, 7_200, 2_592_000, 604_800].map(Some)
+        );
+        assert_eq!(
+            ["30", "6m", "5ms", "1.5d", "-1d", "d", "99999999999999999w"].map(seconds),
+            [None; 7]
+        );
+    }
 
     #[test]
     fn all_supported_formats_parse_to_the_same_time() {

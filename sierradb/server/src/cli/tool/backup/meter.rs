@@ -63,6 +63,12 @@ impl<'a> Meter<'a> {
                 let stage = "applying erasures";
                 return self.update(&Reading { stage, bytes, done: bytes, total });
             }
+            Report::Pruning { bytes, total_bytes: total } => {
+                return self.update(&Reading { stage: "pruning", bytes, done: bytes, total });
+            }
+            Report::SnapshotsRemoved { snapshots } => {
+                format!("removed {snapshots} snapshots that are older than --keep")
+            }
             Report::Resumed { events } => {
                 format!("resuming an interrupted run, which has copied {} events", HumanCount(events))
             }

@@ -1,0 +1,167 @@
+//! The backup file `pruning`, which saves a bucket's trims as of the oldest snapshot, so that pruning reads each frame
+//! only once. A missing, corrupt or unsuitable file is rebuilt from the log.
+//!
+//! The file consists of the magic `SIERRPR1`, the content, and a CRC-32C of both. Numbers are varints. The content is:
+//!
+//! 1. the database id (16 bytes) and the bucket;
+//! 2. the position in the log: segment, offset, next index, term, chained checksum and number of events;
+//! 3. for each segment up to there, the size of its largest event, its number of partitions and their sequence ranges;
+//! 4. the set of the events without content, and a complete [`removals` file](crate::index::removed::file).
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use uuid::Uuid;
+
+use super::copy::Copied;
+use super::error::BackupError;
+use super::files::LogFiles;
+use super::origin::{LogPlace, Moment};
+use super::ranges::Ranges;
+use super::trims::Trims;
+use crate::base::limits::MAX_SEGMENT_NUMBER;
+use crate::base::{envelope, varint};
+use crate::index::removed::{EventSet, RemovalState};
+use crate::segment::event_codec::event_keys;
+use crate::segment::file::{ActiveSegment, LogEnd, SegmentHeader};
+use crate::segment::frame::Frame;
+
+pub(crate) const MAGIC: [u8; 8] = *b"SIERRPR1";
+const NAME: &str = "pruning";
+
+/// What pruning knows about a prefix of one log.
+#[derive(Clone)]
+pub(crate) struct PruningState {
+    database: Uuid,
+    /// The end of the prefix.
+    end: ActiveSegment,
+    segments: BTreeMap<u64, SegmentSummary>,
+    pub(super) trims: Trims,
+}
+
+#[derive(Clone, Default)]
+struct SegmentSummary {
+    largest_event_bytes: u64,
+    ranges: Ranges,
+}
+
+impl PruningState {
+    /// Returns the state of the empty prefix of the log that begins with `header`.
+    pub(crate) fn new(database: Uuid, header: SegmentHeader) -> Self {
+        Self {
+            database,
+            end: ActiveSegment::new(header),
+            segments: BTreeMap::new(),
+            trims: Trims::default(),
+        }
+    }
+
+    /// Returns the saved state of `log` if it covers at most `events` events, and otherwise the empty state.
+    pub(super) async fn load(log: &LogFiles<'_>, moment: &Moment, events: u64) -> Self {
+        let start = Copied::nothing(moment, log.end.place().bucket_id);
+        let empty = Self::new(moment.database, *start.segment.header());
+        let saved = log.read_hint(NAME, usize::MAX).await.and_then(|bytes| empty.decode(&bytes));
+        saved.filter(|it| it.trims.events <= events).unwrap_or(empty)
+    }
+
+    pub(super) async fn store(&self, log: &LogFiles<'_>) -> Result<(), BackupError> {
+        log.write_hint(NAME, self.encode()).await
+    }
+
+    pub(super) fn position(&self) -> LogPlace {
+        LogPlace::end_of(&self.end)
+    }
+
+    /// Extends the prefix to `events` events.
+    pub(super) async fn advance(
+        &mut self,
+        log: &LogFiles<'_>,
+        events: u64,
+        on_read: &mut (dyn FnMut(LogPlace) + Send),
+    ) -> Result<(), BackupError> {
+        let visit = &mut |number, frame: &Frame| {
+            let summary = self.segments.entry(number).or_default();
+            summary.ranges.add(&frame.header);
+            for event in event_keys(frame).into_iter().flat_map(|(_, events)| events.flatten()) {
+                summary.largest_event_bytes =
+                    summary.largest_event_bytes.max(event.encoded_len().into());
+            }
+        };
+        self.trims.advance(log, &mut self.end, events, visit, on_read).await?;
+        self.trims.compacted.optimize();
+        Ok(())
+    }
+
+    /// Returns an upper bound on the bytes that `events` take in a segment.
+    pub(super) fn most_bytes(&self, number: u64, events: &EventSet) -> u64 {
+        let summary = self.segments.get(&number);
+        summary.map_or(0, |it| it.ranges.count(events).saturating_mul(it.largest_event_bytes))
+    }
+
+    /// Records that a segment no longer has the content of `events`.
+    pub(super) fn set_dropped(&mut self, number: u64, events: &EventSet) {
+        if let Some(summary) = self.segments.get(&number) {
+            self.trims.compacted.unite(events.within(&summary.ranges.0));
+        }
+    }
+
+    pub(crate) fn encode(&self) -> Bytes {
+        let (place, LogEnd { last_term, chain, .. }) = (self.position(), self.end.end());
+        let LogPlace { bucket_id, segment, offset, index } = place;
+        envelope::wrap(MAGIC, |out| {
+            out.extend(self.database.as_bytes());
+            let numbers = [
+                bucket_id.into(),
+                segment,
+                offset,
+                index,
+                last_term,
+                chain.into(),
+                self.trims.events,
+            ];
+            numbers.into_iter().for_each(|number| varint::put(out, number));
+            for number in 1..=segment {
+                let summary = self.segments.get(&number).cloned().unwrap_or_default();
+                varint::put(out, summary.largest_event_bytes);
+                varint::put(out, summary.ranges.0.len() as u64);
+                summary.ranges.numbers().for_each(|number| varint::put(out, number));
+            }
+            self.trims.compacted.put(out);
+            out.extend(self.trims.state.encode());
+        })
+    }
+
+    /// Decodes a state of the same log as this one.
+    pub(crate) fn decode(&self, bytes: &[u8]) -> Option<Self> {
+        let rest = &mut envelope::open(MAGIC, bytes)?.strip_prefix(self.database.as_bytes())?;
+        let numbers: Option<Vec<u64>> = (0..7).map(|_| varint::take(rest)).collect();
+        let [
+            bucket_id,
+            number @ 1..MAX_SEGMENT_NUMBER,
+            end_offset,
+            next_index,
+            last_term,
+            chain,
+            events,
+        ] = *numbers?
+        else {
+            return None;
+        };
+        let end = LogEnd { next_index, last_term, chain: chain.try_into().ok()?, end_offset };
+        let end = ActiveSegment::resume(SegmentHeader { number, ..*self.end.header() }, end);
+        let mut segments = BTreeMap::new();
+        for number in 1..=number {
+            let (largest_event_bytes, mut ranges) = (varint::take(rest)?, Ranges::default());
+            (0..varint::take(rest)?).try_for_each(|_| ranges.take(rest))?;
+            segments.insert(number, SegmentSummary { largest_event_bytes, ranges });
+        }
+        let compacted = EventSet::take(rest)?;
+        let trims = Trims { state: RemovalState::decode(rest)?, compacted, events };
+        (bucket_id == u64::from(self.position().bucket_id)).then_some(Self {
+            database: self.database,
+            end,
+            segments,
+            trims,
+        })
+    }
+}
