@@ -20,18 +20,17 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use self::handle::{Handle, Slot};
 use crate::limits::{MIN_CLOSABLE_FILES, PINNED_FILES};
 use crate::{
-    DirLock, Disk, DiskError, DiskErrorKind, DiskFut, Entry, File, Map, MutantFlag, OpenOptions,
-    Space, map,
+    Clock, DirLock, Disk, DiskError, DiskErrorKind, DiskFut, Entry, File, Map, OpenOptions, Space,
+    map,
 };
 
 /// Implements [`Disk::closable`] on top of another disk.
 #[derive(Clone)]
 pub(crate) struct FileCache {
     disk: Arc<dyn Disk>,
+    clock: Arc<dyn Clock>,
     capacity: usize,
     files: Arc<Mutex<Files>>,
-    /// Injected bug: a file is not pinned before it is replaced.
-    skips_pins: MutantFlag,
 }
 
 /// The handles of a cache. This is locked before any slot.
@@ -102,11 +101,11 @@ impl Drop for Changing<'_> {
 
 impl FileCache {
     /// Creates a cache that keeps up to `capacity` closable files of `disk` open.
-    pub(crate) fn new(disk: Arc<dyn Disk>, capacity: u64, skips_pins: MutantFlag) -> Self {
+    pub(crate) fn new(disk: Arc<dyn Disk>, clock: Arc<dyn Clock>, capacity: u64) -> Self {
         let (named, changing) = Default::default();
         let files = Files { next_id: 0, named, open: map(0), hand: 0, unnamed: 0, changing };
         let capacity = usize::try_from(capacity.max(MIN_CLOSABLE_FILES)).unwrap_or(usize::MAX);
-        Self { disk, capacity, files: Arc::new(Mutex::new(files)), skips_pins }
+        Self { disk, clock, capacity, files: Arc::new(Mutex::new(files)) }
     }
 
     fn files(&self) -> MutexGuard<'_, Files> {
@@ -129,7 +128,7 @@ impl FileCache {
     /// Pins the file at `path` in all its handles, and then runs `change`, which replaces or removes that name.
     ///
     /// A removal must not fail for lack of descriptors, and may affect all files of a directory. So with `is_removal`,
-    /// a closed file is pinned only if that is possible within [`PINNED_FILES`]. Otherwise its handle stops working.
+    /// a file is pinned only if that is possible within [`PINNED_FILES`]. Otherwise its handle stops working.
     async fn unlink(
         &self,
         path: &Path,
@@ -137,22 +136,25 @@ impl FileCache {
         change: DiskFut<'_, ()>,
     ) -> Result<(), DiskError> {
         self.files().changing.push(path.to_owned());
-        let (_changing, mut slots) = (Changing(self, path), self.files().at(path));
-        slots.retain(|_| !self.skips_pins.is_on());
+        let (_changing, slots) = (Changing(self, path), self.files().at(path));
         let mut opened = Vec::new();
-        for slot in &slots {
-            let is_wanted = !is_removal || self.files().unnamed < PINNED_FILES;
-            match if is_wanted { Some(self.file_of(slot, false).await) } else { None } {
-                Some(Ok(file)) => opened.push(file),
-                Some(Err(error)) if !is_removal && error.kind != DiskErrorKind::NotFound => {
-                    return Err(error);
-                }
-                Some(Err(_)) | None => {}
+        let is_wanted = !is_removal || self.files().unnamed < PINNED_FILES.max(self.capacity / 2);
+        for slot in slots.iter().filter(|_| is_wanted) {
+            // The handle stays in use if a replacement fails, so it keeps its write access.
+            match self.file_of(slot, slot.options.write && !is_removal).await {
+                Ok(file) => opened.push(file),
+                Err(error) if is_removal || error.kind == DiskErrorKind::NotFound => {}
+                Err(error) => return Err(error),
             }
         }
         for slot in &slots {
             self.files().set_path(slot, None);
-            self.revive(slot); // the cache may have let go of the file, but `opened` still holds it
+            if is_wanted {
+                self.revive(slot); // the cache may have let go of the file, but `opened` still holds it
+            } else {
+                self.files().open.swap_remove(&slot.id);
+                opened.extend(slot.state().release());
+            }
         }
         let outcome = change.await;
         // After a device error, the name may refer to either file.
@@ -171,9 +173,9 @@ impl Disk for FileCache {
     ) -> DiskFut<'a, Arc<dyn File>> {
         Box::pin(async move {
             let Some(handle) = self.register(path, options) else {
-                return self.disk.open(path, options).await;
+                return self.open(path, options).await;
             };
-            let file = self.disk.open(path, options).await?;
+            let file = self.open(path, options).await?;
             self.admit(&handle.slot, &file, options.write);
             Ok(if handle.slot.state().has_name { Arc::new(handle) } else { file })
         })
@@ -199,7 +201,16 @@ impl Disk for FileCache {
     }
 
     fn open<'a>(&'a self, path: &'a Path, options: OpenOptions) -> DiskFut<'a, Arc<dyn File>> {
-        self.disk.open(path, options)
+        Box::pin(async move {
+            let opened = self.disk.open(path, options).await;
+            // Idle files must not keep a log from opening its next segment, so make room for the caller's retry.
+            if opened.as_ref().is_err_and(DiskError::lacks_handles) {
+                let half = self.files().open.len() / 2;
+                let closed = self.files().shrink_to(half);
+                drop(closed);
+            }
+            opened
+        })
     }
 
     fn list<'a>(&'a self, dir: &'a Path) -> DiskFut<'a, Vec<Entry>> {

@@ -50,13 +50,17 @@ pub const SIM_STREAM_BYTES: usize = 65_536;
 pub const SIM_RUN_LIMIT: Duration = Duration::from_secs(24 * 3_600);
 
 /// Closable files may use the process's limit on open files divided by this number. Beyond that, idle ones are closed.
-pub const CLOSABLE_FILES_DIVISOR: u64 = 8;
+pub(crate) const CLOSABLE_FILES_DIVISOR: u64 = 8;
 
 /// The number of closable files that may stay open however low the limit is.
 pub(crate) const MIN_CLOSABLE_FILES: u64 = 4;
 
-/// The number of removed files that are opened to keep their closable handles usable. Further handles fail.
+/// The number of removed files that stay open for their closable handles, unless half of the cache is more. Further
+/// handles fail.
 pub(crate) const PINNED_FILES: usize = 64;
 
 /// How often a closable handle tries to open its file while the process is out of descriptors. Then its caller fails.
-pub(crate) const REOPEN_ATTEMPTS: u32 = 4;
+pub(crate) const REOPEN_ATTEMPTS: u32 = 1_000;
+
+/// The pause between those attempts.
+pub(crate) const REOPEN_PAUSE: Duration = Duration::from_millis(10);

@@ -6,13 +6,13 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use bytes::{Bytes, BytesMut};
 
 use super::FileCache;
-use crate::limits::REOPEN_ATTEMPTS;
-use crate::{DiskError, DiskErrorKind, DiskFut, DiskOp, File, Fut, OpenMode, OpenOptions};
+use crate::limits::{REOPEN_ATTEMPTS, REOPEN_PAUSE};
+use crate::{Disk, DiskError, DiskErrorKind, DiskFut, DiskOp, File, Fut, OpenMode, OpenOptions};
 
 /// The part of a handle that it shares with the cache.
 pub(super) struct Slot {
     pub(super) id: u64,
-    options: OpenOptions,
+    pub(super) options: OpenOptions,
     state: Mutex<SlotState>,
 }
 
@@ -34,6 +34,12 @@ pub(super) struct SlotState {
     synced: u64,
 }
 
+impl SlotState {
+    pub(super) fn release(&mut self) -> Option<Arc<dyn File>> {
+        self.file.take().inspect(|file| self.released = Some(Arc::downgrade(file)))
+    }
+}
+
 impl Slot {
     pub(super) fn new(id: u64, path: &Path, options: OpenOptions) -> Self {
         let state = SlotState { path: path.to_owned(), has_name: true, ..SlotState::default() };
@@ -50,8 +56,7 @@ impl Slot {
         if std::mem::take(&mut state.is_used) || !state.has_name || state.synced < state.begun {
             return None;
         }
-        state.released = state.file.as_ref().map(Arc::downgrade);
-        state.file.take()
+        state.release()
     }
 
     fn open_file(&self, write: bool) -> Option<Arc<dyn File>> {
@@ -78,9 +83,8 @@ impl FileCache {
         let options = OpenOptions { mode: OpenMode::Existing, write, ..slot.options };
         let path = slot.state().path.clone();
         let opened = self.reopen(&path, options).await;
-        if let Ok(file) = &opened {
-            self.admit(slot, file, write);
-        }
+        // Hold the admitted file, because another thread may evict it at once.
+        let _admitted = opened.as_ref().ok().and_then(|file| self.admit(slot, file, write));
         // The name may have been replaced meanwhile, so only the file in the slot is certainly the right one.
         slot.open_file(write).ok_or_else(|| {
             let (op, kind) = (DiskOp::Open, DiskErrorKind::NotFound);
@@ -88,22 +92,26 @@ impl FileCache {
         })
     }
 
-    /// Opens a file. If the process is out of descriptors, it closes other files first.
+    /// Opens a file. If the process is out of descriptors, it closes other files and waits.
     async fn reopen(&self, path: &Path, options: OpenOptions) -> Result<Arc<dyn File>, DiskError> {
         for _ in 1..REOPEN_ATTEMPTS {
-            match self.disk.open(path, options).await {
+            match self.open(path, options).await {
                 Err(error) if error.lacks_handles() => {}
                 opened => return opened,
             }
-            let half = self.files().open.len() / 2;
-            let closed = self.files().shrink_to(half);
-            drop(closed);
+            self.clock.sleep_until(self.clock.now() + REOPEN_PAUSE).await;
         }
-        self.disk.open(path, options).await
+        self.open(path, options).await
     }
 
     /// Stores a file that was just opened in `slot`, unless the slot has lost its name or has a suitable file.
-    pub(super) fn admit(&self, slot: &Arc<Slot>, file: &Arc<dyn File>, can_write: bool) {
+    /// Returns the file that the slot then has.
+    pub(super) fn admit(
+        &self,
+        slot: &Arc<Slot>,
+        file: &Arc<dyn File>,
+        can_write: bool,
+    ) -> Option<Arc<dyn File>> {
         let mut files = self.files();
         let mut closed = files.shrink_to(self.capacity - 1);
         let mut state = slot.state();
@@ -113,10 +121,11 @@ impl FileCache {
             state.can_write = can_write;
         }
         if kept.is_some() && !state.is_dropped {
-            state.file = kept.take();
+            state.file.clone_from(&kept);
             files.open.insert(slot.id, Arc::clone(slot));
         }
         drop((state, files));
+        kept
     }
 
     /// Takes the file of `slot` back into the cache, if it is still open.

@@ -88,7 +88,7 @@ fn a_read_closes_other_files_when_descriptors_run_out() {
     with_files(20, async |host, _, files| {
         let fault = OpFault::Errno(24);
         host.inject(Fault::On { op: DiskOp::Open, target: Target::Any, after: 0, fault });
-        read_all(&files).await;
-        assert!(!host.faults_struck().is_empty());
+        assert_eq!(content(&files[9]).await.unwrap(), "/9");
+        assert_eq!(host.open_handles(), 3);
     });
 }

@@ -10,7 +10,7 @@ use super::limit::open_files_limit;
 use super::net::OsNet;
 use super::task::{Home, OnPanic, OsSpawner, Syncs};
 use crate::file_cache::FileCache;
-use crate::{Io, MutantFlag, limits};
+use crate::{Io, limits};
 
 /// The thread settings of the production `Io`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -49,11 +49,12 @@ impl Io {
 
     fn machine(home: Arc<Home>, options: OsOptions, on_panic: OnPanic) -> Self {
         let disk = Arc::new(OsDisk::with_read_threads(options.read_threads));
+        let clock = Arc::new(OsClock::new(Arc::clone(&home)));
         let closable_files = open_files_limit() / limits::CLOSABLE_FILES_DIVISOR;
         Self::new(
-            Arc::new(FileCache::new(disk, closable_files, MutantFlag::default())),
+            Arc::new(FileCache::new(disk, clock.clone(), closable_files)),
             Arc::new(OsNet::new(Arc::clone(&home))),
-            Arc::new(OsClock::new(Arc::clone(&home))),
+            clock,
             Arc::new(OsEntropy::new()),
             Arc::new(OsSpawner::new(home, on_panic, options.syncs)),
         )

@@ -189,17 +189,18 @@ impl SimHost {
         let host = || Arc::clone(&self.shared);
         let disk = Arc::new(SimDisk::new(Door { host: host(), boot }));
         let disk = UntrueDisk::wrap(disk, &self.shared.config.mutants);
+        let clock = Arc::new(SimClock::new(host(), base_ns));
         let io = Io::new(
             Arc::clone(&disk),
             Arc::new(self.net()),
-            Arc::new(SimClock::new(host(), base_ns)),
+            clock.clone(),
             Arc::new(SimEntropy::new(self.shared.seed, self.shared.config.host, boot)),
             Arc::new(SimSpawner::new(host(), gate, boot)),
         )
         .with_probe(Arc::new(SimProbe::new(host(), boot)));
         let capacity = io.knob(crate::site!("disk.closable_files"), 1_024, MIN_CLOSABLE_FILES);
-        let skips_pins = crate::mutant_flag!(io, replaced_file_not_pinned);
-        io.with_disk(Arc::new(FileCache::new(disk, capacity, skips_pins)))
+        let capacity = if crate::mutant!(io, idle_files_stay_open) { u64::MAX } else { capacity };
+        io.with_disk(Arc::new(FileCache::new(disk, clock, capacity)))
     }
 
     /// Like `boot`, but first sets the simulated time. Use this if each boot has its own runtime, and so its own clock.

@@ -15,7 +15,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use sierradb_io::{DiskError, DiskErrorKind, File, Io, Shutdown, mutant, site};
+use sierradb_io::{DiskError, DiskErrorKind, DiskOp, File, Io, Shutdown, mutant, site};
 
 use super::index_entries::{Collected, IndexEntries, Memory};
 use super::running::Bucket;
@@ -220,7 +220,10 @@ pub(crate) async fn seal_next(
     let Some((file, used_len)) = oldest else { return Ok(false) };
     let raw = file.raw.clone();
     let header = read_segment_header(raw.as_ref()).await.map_err(SealError::of_header)?;
-    raw.set_len(used_len).await.map_err(SealError::Cut)?;
+    raw.set_len(used_len).await.map_err(|error| match error.op {
+        DiskOp::Open => SealError::Disk(error), // the file was closed while idle, and is unchanged
+        _ => SealError::Cut(error),
+    })?;
     if !mutant!(io, seal_before_sync) {
         raw.sync_data().await.map_err(SealError::Cut)?;
     }

@@ -250,9 +250,7 @@ impl Config {
     /// files. Called once the database is open. Returns a warning if `max_clients` was lowered.
     pub fn leave_open_files_to_data_in_use(&mut self, in_use: u64) -> Option<String> {
         let buckets = u64::from(self.database.bucket_count);
-        let kept = self.open_files / sierradb_io::limits::CLOSABLE_FILES_DIVISOR
-            + buckets * 2
-            + FILES_KEPT;
+        let kept = (self.open_files / 8).max(buckets * 2 + FILES_KEPT);
         let left = self.open_files.saturating_sub(in_use.saturating_add(kept)).max(1);
         let (left, max_clients) = (to_usize(left), self.network.max_clients);
         if max_clients <= left {

@@ -86,10 +86,10 @@ impl Setup {
 
         let mut chosen = Values::from(numbers.map(|(name, number)| (name, number.to_string())));
         chosen.insert("segment.preallocate", pick(draw, &["zero", "reserve"]).to_owned());
-        // The server reserves file handles for new data files: an eighth of the limit, 16 more, and two per
+        // The server reserves file handles for new data files: an eighth of the limit, but at least 16 plus two per
         // bucket.
-        let (limit, in_use) = (pick(draw, &[48, 400]), draw.between(1, 9));
-        let reserved = limit / 8 + 16 + 2 * buckets;
+        let (limit, in_use) = (pick(draw, &[40, 400]), draw.between(1, 9));
+        let reserved = (limit / 8).max(16 + 2 * buckets);
         let left = draw.between(4, 9).min(limit - reserved - in_use);
         Self {
             chosen,
