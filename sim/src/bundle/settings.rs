@@ -9,8 +9,14 @@ use super::data::DIR;
 use super::load::Bundle;
 
 /// The prefixes of the settings that a replay takes over. The others concern the machine, the cluster or the users.
-const REPLAYED: [&str; 5] =
-    ["append.", "cache.", "trim.", "network.max_request_bytes", "network.reply_max_bytes"];
+const REPLAYED: [&str; 6] = [
+    "append.",
+    "cache.",
+    "trim.",
+    "segment.compress_after_ms",
+    "network.max_request_bytes",
+    "network.reply_max_bytes",
+];
 
 impl Bundle {
     /// Returns the options for opening the bundled store. Values stored in its manifest override the bundled

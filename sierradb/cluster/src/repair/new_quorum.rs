@@ -317,6 +317,8 @@ impl Recovery {
                 own.database.require_features(feature.into()).await?;
             }
         }
+        // With the feature flag `compression`, copied logs are compressed too, so that they fit the same disk.
+        own.database.compress_after(std::time::Duration::ZERO);
         repair(own, others, integrity).await?;
         own.record.begin_recovery();
         own.record.store(&self.io, &own.dir).await?;

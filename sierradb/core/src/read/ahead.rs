@@ -37,6 +37,9 @@ const AHEAD_BYTES: usize = 128 << 10;
 /// even for a short frame.
 const MIN_HELD_BYTES: usize = 1 << 10;
 
+/// The same for a read that may decode a block. It limits how long read-ahead occupies its thread.
+const MIN_DECODED_BYTES: usize = 8 << 10;
+
 /// The remaining read-ahead budget of a stream scan.
 pub(super) struct Allowance {
     bytes: usize,
@@ -131,7 +134,9 @@ fn try_read(
     let bytes = file.data.try_frames(starts, allowance.keep);
     match &bytes {
         Some(bytes) => {
-            allowance.bytes = allowance.bytes.saturating_sub(bytes.len().max(MIN_HELD_BYTES))
+            let least =
+                if file.view.compacted().is_some() { MIN_DECODED_BYTES } else { MIN_HELD_BYTES };
+            allowance.bytes = allowance.bytes.saturating_sub(bytes.len().max(least));
         }
         None => allowance.requests -= 1,
     }

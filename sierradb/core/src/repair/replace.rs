@@ -172,8 +172,11 @@ impl Replacement {
         }
         self.copy_rest(io, root, dir).await?;
         io.remove_if_present(&dir.join(ENDING_NAME)).await?;
+        let entries = files_of(io, dir).await?;
         for number in segments_from(io, dir, self.first).await?.into_iter().rev() {
-            if number > self.last || has(io, dir, &new_name(number)).await? {
+            if number > self.last
+                || entries.binary_search_by(|it| it.name.cmp(&new_name(number))).is_ok()
+            {
                 remove(io, dir, &SegmentFile::Log.name(number)).await?;
             }
         }

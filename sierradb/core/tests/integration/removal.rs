@@ -337,7 +337,8 @@ fn adjacent_blocks_of_a_compacted_segment_are_fetched_in_one_disk_read() {
         let before = world.host.completions();
         let start = LogPlace { bucket_id: 0, segment: 1, offset: 4096, index: 2 };
         assert!(world.db.frames_at(start).await.unwrap().bytes.len() > 50_000);
-        assert_eq!(world.host.completions() - before, 1);
+        // One read fetches the page of the block table, and one all the blocks.
+        assert_eq!(world.host.completions() - before, 2);
     });
 }
 

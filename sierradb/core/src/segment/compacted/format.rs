@@ -32,8 +32,16 @@ const VERSION: u32 = 1;
 
 pub(crate) const HEAD_LEN: usize = 36 + SEGMENT_FIELDS_LEN;
 
-/// The fastest zstd level. Higher levels do not compress the filler of redacted events any better.
+/// The fastest zstd level, for estimates and for the large blocks of a backup in object storage.
 pub(crate) const ZSTD_LEVEL: i32 = 1;
+
+/// Returns the compressor for the blocks of a segment. Shorter matches mostly hit random ids, where they cost more than
+/// they save.
+pub(super) fn compressor() -> std::io::Result<Compressor<'static>> {
+    let mut zstd = Compressor::new(3)?;
+    zstd.set_parameter(zstd::zstd_safe::CParameter::MinMatch(6))?;
+    Ok(zstd)
+}
 
 /// Idle decompressors, at most one per thread. On virtual machines, creating one takes longer than decoding a block.
 static DECOMPRESSORS: Mutex<Vec<Decompressor<'static>>> = Mutex::new(Vec::new());

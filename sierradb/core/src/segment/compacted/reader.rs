@@ -87,6 +87,11 @@ impl CompactedFile {
         self.blocks(&(0..u64::MAX)).await
     }
 
+    /// Returns the range that each page of the table covers.
+    pub(super) fn page_ranges(&self) -> impl Iterator<Item = &Range<u64>> {
+        self.pages.iter().map(|page| &page.extent.original)
+    }
+
     /// Returns the blocks that overlap `wanted`. A page of the table that is corrupt in both copies counts as one
     /// block, which fails its checksum.
     pub(crate) async fn blocks(&self, wanted: &Range<u64>) -> Result<Vec<Block>, DiskError> {

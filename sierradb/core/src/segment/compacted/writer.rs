@@ -9,7 +9,7 @@ use sierradb_io::{DiskError, File, Io, OpenOptions, mutant, site};
 use zstd::bulk::Compressor;
 
 use super::CompactedFile;
-use super::format::{Block, Head, ZSTD_LEVEL, encode_block, len_of};
+use super::format::{Block, Head, compressor, encode_block, len_of};
 use crate::base::knobs::{COMPACTION_STEP_BYTES, MERGE_SYNC_BYTES};
 use crate::base::limits::{COMPACTED_BLOCK_BYTES, START_READ_ATTEMPTS, START_READ_PAUSE};
 use crate::segment::around::UNREADABLE;
@@ -184,7 +184,7 @@ impl<'a> Compactor<'a> {
         Ok(Self {
             source: FrameReader::open(source, ActiveSegment::new(header)).await?,
             draft: Replacement::create(io, dir, number).await?,
-            zstd: Compressor::new(ZSTD_LEVEL)?,
+            zstd: compressor()?,
             block: Vec::new(),
             block_bytes: io.knob(site!("compaction.block_bytes"), COMPACTED_BLOCK_BYTES, 512),
             filler_bytes: 0,
@@ -274,8 +274,7 @@ pub(crate) async fn rewrite<'a>(
     old: &CompactedFile,
     patches: &[FramePatch],
 ) -> Result<Replacement<'a>, CompactError> {
-    let (mut draft, mut zstd) =
-        (Replacement::create(io, dir, number).await?, Compressor::new(ZSTD_LEVEL)?);
+    let (mut draft, mut zstd) = (Replacement::create(io, dir, number).await?, compressor()?);
     let mut checksums = Vec::new();
     for block in &old.all_blocks().await? {
         let mut stored = Vec::from(
@@ -316,10 +315,14 @@ pub(crate) async fn expand(
     let expanded = async {
         let mut draft = Replacement::create(io, dir, number).await?;
         draft.file.write_all_at(vec![old.head.segment.encode()], 0).await?;
-        for block in &old.all_blocks().await? {
-            let frames = read_with_retries(io, &old, block).await?;
-            let frames = frames.unwrap_or_else(|| vec![UNREADABLE; len_of(&block.original)]);
-            draft.push(frames.len(), &frames).await?;
+        for page in old.page_ranges() {
+            let lost = || vec![Block { original: page.clone(), stored: 0..0 }];
+            for block in with_retries(io, &old, || old.blocks(page)).await?.unwrap_or_else(lost) {
+                let stored = with_retries(io, &old, || old.stored(&block)).await?;
+                let frames = stored.and_then(|it| block.decode(&it));
+                let frames = frames.unwrap_or_else(|| vec![UNREADABLE; len_of(&block.original)]);
+                draft.push(frames.len(), &frames).await?;
+            }
         }
         draft.flush().await?;
         draft.file.sync_data().await?;
@@ -329,16 +332,16 @@ pub(crate) async fn expand(
     outcome.and(remove_draft(io, dir, number).await)
 }
 
-/// Returns the frames of a block, or `None` if it is corrupt or stays unreadable.
-async fn read_with_retries(
+/// Reads a part of `file` with `read`. Returns `None` if that part stays unreadable.
+async fn with_retries<T, F: Future<Output = Result<T, DiskError>>>(
     io: &Io,
     file: &CompactedFile,
-    block: &Block,
-) -> Result<Option<Vec<u8>>, DiskError> {
+    read: impl Fn() -> F,
+) -> Result<Option<T>, DiskError> {
     for _ in 0..=START_READ_ATTEMPTS {
-        match file.stored(block).await {
+        match read().await {
             Err(error) if error.is_unreadable() => io.sleep(START_READ_PAUSE).await,
-            stored => return Ok(block.decode(&stored?)),
+            outcome => return outcome.map(Some),
         }
     }
     // Fail if the file's first byte is unreadable too. Then the whole disk is failing, and the block may be intact.

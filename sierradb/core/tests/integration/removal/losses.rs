@@ -372,8 +372,13 @@ async fn corrupt_old_block(world: &mut World) {
     trim_all_but_stream_0(world).await;
     append_singles(world, 300, 1000, 10).await;
     world.close_and_verify().await;
-    assert!(world.host.current_image(file("0000000002.seg")).unwrap().starts_with(b"SIERRCMP"));
-    assert!(world.host.flip_bit(file("0000000002.seg"), 4200, 0));
+    let image = world.host.current_image(file("0000000002.seg")).unwrap();
+    assert!(image.starts_with(b"SIERRCMP"));
+    // The bits are close enough to hit every block before the table.
+    let table_offset = u64::from_le_bytes(image[16..24].try_into().unwrap());
+    for offset in (4200..table_offset).step_by(64) {
+        assert!(world.host.flip_bit(file("0000000002.seg"), offset, 0));
+    }
 }
 
 /// Asserts that each untrimmed event is visible or replaced by a placeholder, and that no trimmed event is visible.
