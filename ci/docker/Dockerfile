@@ -10,6 +10,8 @@ FROM debian:bookworm-slim
 RUN useradd --system --uid 10001 --home-dir /app sierradb \
     && install --directory --owner sierradb /app/data
 COPY --from=build /out/sierradb /usr/local/bin/sierradb
+# Backups to S3 need the public CAs.
+COPY --from=build /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/
 COPY --chmod=755 ci/docker/entrypoint.sh /usr/local/bin/
 WORKDIR /app
 VOLUME /app/data

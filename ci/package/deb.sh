@@ -26,6 +26,7 @@ Version: $version
 Architecture: $architecture
 Maintainer: The SierraDB authors <root@localhost>
 Depends: libc6 (>= 2.36), adduser, init-system-helpers, procps
+Recommends: ca-certificates
 Section: database
 Priority: optional
 Installed-Size: $(du --summarize --block-size 1K "$root/usr" | cut -f 1)

@@ -6,7 +6,7 @@
 //! # Contents
 //! - `handle` defines [`Io`], which other crates take as the first argument of their constructors.
 //! - `disk`, `net`, `clock`, `prng` and `task` define the traits. Each trait documents the contract that every
-//!   implementation must meet. `link` does the same for messages between cluster nodes.
+//!   implementation must meet. `link` does the same for messages between cluster nodes, and `objects` for object storage.
 //! - `probe` provides the hooks through which the simulator observes the code and enables deliberate bugs.
 //! - `file_cache` bounds the number of open files, in both implementations.
 //! - `knob` declares limits that the simulator may lower.
@@ -36,6 +36,7 @@ pub mod limits;
 mod link;
 mod map;
 mod net;
+mod objects;
 pub mod os;
 mod prng;
 mod probe;
@@ -55,6 +56,7 @@ pub use knob::Knob;
 pub use link::{Class, ClusterLink, LinkEpoch, LinkEvent, NodeId, Proof, SendError};
 pub use map::{Map, map};
 pub use net::{Listener, Net, NetError, NetErrorKind, NetFut, Stream};
+pub use objects::{Object, ObjectError, ObjectFut, Objects, Precondition, Revision};
 pub use prng::{Entropy, Prng};
 pub use probe::{MutantFlag, Probe, Site};
 pub use task::{Shutdown, Spawner, Task, TaskControl, TaskName};

@@ -3,7 +3,7 @@
 //!
 //! | Key | Value |
 //! |---|---|
-//! | `format` | 1, or 2 if the mirror has [notes](crate::base::note), redacted events or compacted segments, which release 0.5.0 cannot restore |
+//! | `format` | 1, or 2 if the mirror has [notes](crate::base::note), redacted events or compacted segments, which release 0.5.0 cannot restore; 3 in [object storage](super::objects::pieces) |
 //! | `database`, `partition_count`, `bucket_count`, `segment_size_bytes`, `max_transaction_bytes` | of the origin |
 //! | `bucket.<n>` | at the newest snapshot: segment, offset of the last frame, end offset, next log index, last term, chain, events |
 //! | `moment.<n>` | a snapshot: ms since 1970, then the events of each bucket; oldest first |
@@ -35,7 +35,8 @@ use crate::segment::file::{ActiveSegment, LogEnd, SegmentHeader};
 
 const FORMAT: &str = "1";
 const FORMAT_WITH_NOTES: &str = "2";
-const SPARE_NAME: &str = "backup.spare";
+pub(super) const INVALID: &str = "a required value is missing or invalid";
+pub(super) const SPARE_NAME: &str = "backup.spare";
 const WHOLE_LOG: Unapplied = Unapplied { segment: 1, index: 0 };
 
 /// The contents of a backup: its source database, its snapshots and the ends of its logs.
@@ -246,12 +247,21 @@ impl Catalog {
             Ok(None) => None,
             Err(cause) => Some(cause),
         };
+        Self::from_spare(dir, cause, Self::load_file(io, dir, SPARE_NAME).await?)
+    }
+
+    /// Falls back to `spare`. `cause` says why the main catalog is corrupt, and is `None` if it is missing.
+    pub(super) fn from_spare(
+        dir: &Path,
+        cause: Option<String>,
+        spare: Result<Option<Self>, String>,
+    ) -> Result<Option<Self>, BackupError> {
         let fault = |cause: Option<String>| Corruption {
             path: dir.join(CATALOG_NAME),
             offset: 0,
             cause: cause.unwrap_or_else(|| MISSING.to_owned()),
         };
-        match (Self::load_file(io, dir, SPARE_NAME).await?, cause) {
+        match (spare, cause) {
             (Ok(Some(spare)), cause) => Ok(Some(Self { fault: Some(fault(cause)), ..spare })),
             (Ok(None), None) => Ok(None),
             (_, cause) => {
@@ -289,15 +299,16 @@ impl Catalog {
         {
             return Err(BackupError::Format { dir: dir.to_owned(), format: (*format).to_owned() });
         }
-        Ok(Self::read(&fields)
-            .map(Some)
-            .ok_or_else(|| "a required value is missing or invalid".to_owned()))
+        Ok(Self::read(&fields).map(Some).ok_or_else(|| INVALID.to_owned()))
     }
 
     fn text(&self) -> String {
+        self.text_as(if self.needs.is_format_2 { FORMAT_WITH_NOTES } else { FORMAT })
+    }
+
+    pub(super) fn text_as(&self, format: &str) -> String {
         let Moment { database, partition_count, segment_size_bytes, max_transaction_bytes, .. } =
             &self.beginning;
-        let format = if self.needs.is_format_2 { FORMAT_WITH_NOTES } else { FORMAT };
         let mut text = format!(
             "format = {format}\ndatabase = {database}\npartition_count = {partition_count}\nbucket_count = {}\n\
              segment_size_bytes = {segment_size_bytes}\nmax_transaction_bytes = {max_transaction_bytes}\n",
@@ -330,7 +341,7 @@ impl Catalog {
         text
     }
 
-    fn read(fields: &BTreeMap<&str, &str>) -> Option<Self> {
+    pub(super) fn read(fields: &BTreeMap<&str, &str>) -> Option<Self> {
         let bucket_count: u16 = value(fields, "bucket_count")?;
         let beginning = Moment {
             database: value(fields, "database")?,

@@ -1,15 +1,17 @@
 //! Verifies a whole backup, and reports which files are corrupt and which snapshots can still be restored.
 
 use std::path::Path;
+use std::sync::Arc;
 
 use bytes::Bytes;
-use sierradb_io::{DiskError, DiskErrorKind, Io};
+use sierradb_io::{DiskError, DiskErrorKind, Fut, Io};
 
 use super::catalog::Catalog;
 use super::copy::wide;
 use super::error::BackupError;
 use super::files::{LogFiles, MISSING};
 use super::mirror::Mirror;
+use super::objects::{Location, ObjectMirror, explain};
 use super::origin::Moment;
 use super::report::{Corruption, OnProgress, OnReport, Progress, Report};
 use super::target::TargetDisk;
@@ -45,7 +47,7 @@ pub async fn check(
     dir: &Path,
     on_progress: OnProgress<'_>,
 ) -> Result<Vec<Moment>, BackupError> {
-    let inspection = read_all(io, dir, &mut |progress, _| on_progress(progress)).await?;
+    let inspection = read_all(io, dir, None, &mut |progress, _| on_progress(progress)).await?;
     match inspection.corrupt.first() {
         Some(fault) => Err(BackupError::Damaged { dir: dir.to_owned(), cause: fault.to_string() }),
         None => Ok(inspection.good),
@@ -62,23 +64,45 @@ pub async fn inspect(
     dir: &Path,
     on_report: OnReport<'_>,
 ) -> Result<Inspection, BackupError> {
-    let on_read = &mut |progress: Progress, total_bytes| {
-        on_report(Report::Verifying { bytes: progress.bytes, total_bytes });
-    };
-    read_all(io, dir, on_read).await
+    inspect_at(io, Location::Directory(dir), on_report).await
+}
+
+/// Like [`inspect`], for a backup at any location.
+///
+/// # Errors
+/// Fails like [`inspect`].
+pub fn inspect_at<'a>(
+    io: &'a Io,
+    location: Location<'a>,
+    on_report: OnReport<'a>,
+) -> Fut<'a, Result<Inspection, BackupError>> {
+    // The future is boxed, so that other crates do not compile it again.
+    Box::pin(async move {
+        let (dir, objects) = location.open(io);
+        let on_read = &mut |progress: Progress, total_bytes| {
+            on_report(Report::Verifying { bytes: progress.bytes, total_bytes });
+        };
+        read_all(io, dir, objects.clone(), on_read)
+            .await
+            .map_err(|it| explain(objects.as_deref(), it))
+    })
 }
 
 /// Verifies the whole mirror. `on_read` receives the progress and the mirror's total size in bytes.
 async fn read_all(
     io: &Io,
     dir: &Path,
+    objects: Option<Arc<ObjectMirror>>,
     on_read: &mut (dyn FnMut(Progress, u64) + Send),
 ) -> Result<Inspection, BackupError> {
     let (_, io) = TargetDisk::wrap(io);
-    let mirror = Mirror::open(&io, dir).await?;
+    let mirror = Mirror::open(&io, dir, objects).await?;
     let mut inspection = Inspection::default();
     inspection.corrupt.extend(mirror.catalog.fault.clone());
-    inspection.corrupt.extend(Catalog::fault_of_spare(&io, dir).await?);
+    inspection.corrupt.extend(match &mirror.objects {
+        Some(objects) => objects.fault_of_spare().await?,
+        None => Catalog::fault_of_spare(&io, dir).await?,
+    });
     let (logs, mut progress, mut total_bytes) = (mirror.logs(), Progress::default(), 0);
     for log in &logs {
         let lengths = log.list().await?.lengths;
@@ -109,7 +133,7 @@ async fn read_all(
             }
             progress.bytes += wide(bytes.len());
             progress.events += events;
-            on_read(progress, total_bytes);
+            on_read(progress, total_bytes.max(progress.bytes)); // the total omits incomplete segments
         };
         good_events.push(read_log(log, &mut inspection, on_read).await?);
     }

@@ -10,6 +10,7 @@ use sierradb_io::{DiskError, File, Io, Mono, OpenOptions, mutant};
 
 use super::catalog::Unapplied;
 use super::error::BackupError;
+use super::objects::PieceWriter;
 use super::origin::{Frames, LogPlace, Moment, Origin};
 use super::report::Progress;
 use super::rewrite::compact_segment;
@@ -118,7 +119,8 @@ impl<'a, O: Origin> Paced<'a, O> {
 pub(super) struct LogWriter<'a> {
     io: &'a Io,
     dir: PathBuf,
-    file: Option<FileWriter<'a>>,
+    /// The output, once the log has a segment.
+    sink: Option<Sink<'a>>,
     /// Where the log ends. After an error the files may lack the last frames.
     pub(super) log: Copied,
     /// The format and features needed to read the copied frames.
@@ -138,6 +140,23 @@ pub(super) struct LogWriter<'a> {
 }
 
 impl<'a> LogWriter<'a> {
+    /// Creates a writer that appends to `sink` at the position `log`. `dir` is the directory of the bucket.
+    pub(super) fn new(io: &'a Io, dir: PathBuf, sink: Option<Sink<'a>>, log: Copied) -> Self {
+        Self {
+            io,
+            dir,
+            sink,
+            log,
+            needs: Needs::default(),
+            first_tombstone: None,
+            removed: RemovalState::default(),
+            compresses: false,
+            compression_note: None,
+            waste: Waste::default(),
+            to_compact: None,
+        }
+    }
+
     /// Opens a writer that appends at the position `log` in the backup or data directory `dir`. Removes any data that
     /// an interrupted copy left after that position.
     pub(super) async fn open(io: &'a Io, dir: &Path, log: Copied) -> Result<Self, BackupError> {
@@ -149,25 +168,13 @@ impl<'a> LogWriter<'a> {
                 disk.remove(&dir.join(&entry.name)).await?;
             }
         }
-        let mut writer = Self {
-            io,
-            dir,
-            file: None,
-            log,
-            needs: Needs::default(),
-            first_tombstone: None,
-            removed: RemovalState::default(),
-            compresses: false,
-            compression_note: None,
-            waste: Waste::default(),
-            to_compact: None,
-        };
+        let mut writer = Self::new(io, dir, None, log);
         if log.has_frames() {
             // Restore the last segment to its uncompacted layout if necessary, because an interrupted backup run may
             // have filled and compacted it.
             let file = open_expanded(io, &writer.dir, last).await?;
             file.set_len(log.place().offset).await?;
-            writer.file = Some(FileWriter { io, file, unsynced_bytes: 0 });
+            writer.sink = Some(Sink::File(FileWriter { io, file, unsynced_bytes: 0 }));
         }
         Ok(writer)
     }
@@ -191,10 +198,7 @@ impl<'a> LogWriter<'a> {
             self.to_compact = (is_worth || self.compresses).then_some(place.segment);
         }
         if is_rolled || !self.log.has_frames() {
-            self.sync_file().await?;
-            let path = self.dir.join(SegmentFile::Log.name(segment));
-            let file = self.file.insert(FileWriter::create(self.io, &path).await?);
-            file.write(self.log.segment.header().encode(), 0).await?;
+            self.begin_segment().await?;
         }
         let log = &mut self.log;
         let (start, mut len) = (log.place().offset, 0);
@@ -224,28 +228,64 @@ impl<'a> LogWriter<'a> {
             len += len_of(&header);
         }
         progress.bytes += wide(len);
-        let file = self.file.as_mut().expect("a log with frames has a file, and one was begun");
-        Ok(file.write(bytes.slice(..len), start).await?)
+        let sink = self.sink.as_mut().expect("a log with frames has a segment, and one was begun");
+        sink.write(bytes.slice(..len), start).await
     }
 
     /// Compacts the segment that the last append has completed, if it has enough removed events.
     pub(super) async fn compact(&mut self) -> Result<(), BackupError> {
-        match self.to_compact.take() {
+        match self.to_compact.take().filter(|_| matches!(self.sink, Some(Sink::File(_)))) {
             Some(number) => compact_segment(self.io, &self.dir, number, &self.removed).await,
             None => Ok(()),
         }
     }
 
     /// Makes everything that was appended durable, including the names of the files.
-    pub(super) async fn sync(&mut self) -> Result<(), DiskError> {
-        self.sync_file().await?;
-        self.io.disk().sync_dir(&self.dir).await
+    pub(super) async fn sync(&mut self) -> Result<(), BackupError> {
+        match &mut self.sink {
+            Some(Sink::Pieces(pieces)) => return pieces.sync().await,
+            Some(Sink::File(file)) => file.sync().await?,
+            None => {}
+        }
+        Ok(self.io.disk().sync_dir(&self.dir).await?)
     }
 
-    async fn sync_file(&mut self) -> Result<(), DiskError> {
-        match &mut self.file {
-            Some(file) => file.sync().await,
-            None => Ok(()),
+    async fn begin_segment(&mut self) -> Result<(), BackupError> {
+        let header = *self.log.segment.header();
+        match &mut self.sink {
+            Some(Sink::Pieces(pieces)) => return pieces.roll(header).await,
+            Some(Sink::File(file)) => file.sync().await?,
+            None => {}
+        }
+        let path = self.dir.join(SegmentFile::Log.name(header.number));
+        self.sink = Some(Sink::create_file(self.io, &path, header).await?);
+        Ok(())
+    }
+}
+
+/// Where the frames of a segment are written.
+pub(super) enum Sink<'a> {
+    File(FileWriter<'a>),
+    Pieces(PieceWriter),
+}
+
+impl<'a> Sink<'a> {
+    /// Creates a segment file at `path`, which must not exist yet.
+    pub(super) async fn create_file(
+        io: &'a Io,
+        path: &Path,
+        header: SegmentHeader,
+    ) -> Result<Self, DiskError> {
+        let mut file = FileWriter::create(io, path).await?;
+        file.write(header.encode(), 0).await?;
+        Ok(Self::File(file))
+    }
+
+    /// Appends whole frames at `offset`, where the segment ends so far.
+    pub(super) async fn write(&mut self, frames: Bytes, offset: u64) -> Result<(), BackupError> {
+        match self {
+            Self::File(file) => Ok(file.write(frames, offset).await?),
+            Self::Pieces(pieces) => pieces.write(&frames).await,
         }
     }
 }

@@ -86,7 +86,8 @@ impl<O: Origin> Run<'_, O> {
             if self.disk.has_skipped_sync() && !all.targets.is_empty() {
                 self.catalog.add_unapplied(bucket_id, Unapplied { segment, index });
             }
-            self.save_both().await?;
+            // In object storage, the end of the run writes the spare copy and deletes the old pieces of all buckets.
+            if self.objects.is_some() { self.save().await? } else { self.save_both().await? }
         }
         Ok(())
     }
@@ -145,6 +146,9 @@ impl<O: Origin> Run<'_, O> {
             let RedactedSegment { ranges, end, is_changed } =
                 self.with_repair(log, number, || redact_segment(log, number, targets)).await?;
             had_content |= is_changed;
+            if self.objects.is_some() && self.is_save_due() {
+                self.save().await?;
+            }
             left = left.saturating_sub(ranges.count(targets));
             if known.is_none() && number < last {
                 ranges.store(log, number, Goal::of(&end)).await?;

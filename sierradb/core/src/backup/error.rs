@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use sierradb_io::DiskError;
+use sierradb_io::{DiskError, ObjectError};
 
 use super::origin::LogPlace;
 use crate::base::error::{OpenError, ReadError};
@@ -36,7 +36,7 @@ pub enum BackupError {
     NoBackup { dir: PathBuf },
     #[error("the backup in {dir} is corrupt: {cause}", dir = dir.display())]
     Damaged { dir: PathBuf, cause: String },
-    #[error("the backup in {dir} has format {format}, but this version reads only formats 1 and 2; use the version that wrote it", dir = dir.display())]
+    #[error("the backup in {dir} has format {format}, but this version reads only formats 1 and 2 in a directory, and format 3 in S3; use the version and the kind of storage that it was written with", dir = dir.display())]
     Format { dir: PathBuf, format: String },
     #[error("{dir} is a backup of another database, or of this one before it was restored; back up into a new directory", dir = dir.display())]
     OtherDatabase { dir: PathBuf },
@@ -52,6 +52,12 @@ pub enum BackupError {
     Compaction { path: PathBuf, cause: String },
     #[error("a backup with --keep has removed this snapshot from {dir} during the restore; restore a newer snapshot", dir = dir.display())]
     Pruned { dir: PathBuf },
+    #[error(transparent)]
+    Objects(#[from] ObjectError),
+    #[error("another backup run is writing to {dir}, so this one has stopped; the backup is unharmed. Run one backup at a time", dir = dir.display())]
+    Superseded { dir: PathBuf },
+    #[error("the server of {dir} ignores If-Match or If-None-Match, so two runs at once could corrupt the backup; use a server that supports conditional writes", dir = dir.display())]
+    Unconditional { dir: PathBuf },
     #[error("cannot restore with {bucket_count} buckets: {cause}")]
     Split { bucket_count: u16, cause: String },
 }

@@ -15,6 +15,7 @@ use sierradb_io::{DiskError, DiskErrorKind, File, Io, OpenOptions};
 
 use super::copy::{Copied, wide};
 use super::error::BackupError;
+use super::objects::ObjectMirror;
 use super::origin::{Frames, LogPlace};
 use super::report::Corruption;
 use super::source::{len_of, read_frames};
@@ -40,6 +41,8 @@ pub(super) struct LogFiles<'a> {
     pub(super) dir: PathBuf,
     /// The end of the log according to the catalog.
     pub(super) end: Copied,
+    /// The store that has the segments, unless they are files in `dir`.
+    pub(super) objects: Option<Arc<ObjectMirror>>,
 }
 
 /// The segment files and corruption marks in a bucket's directory.
@@ -74,6 +77,18 @@ pub(super) struct Verified {
     pub(super) header_fault: Option<Corruption>,
 }
 
+impl Listing {
+    /// Records the file `name` if it is a mark.
+    pub(super) fn add_mark(&mut self, name: &str) {
+        self.marked
+            .extend(name.strip_suffix(MARK_SUFFIX).and_then(|number| number.parse::<u64>().ok()));
+    }
+}
+
+pub(super) fn mark_name(number: u64) -> String {
+    format!("{number:010}{MARK_SUFFIX}")
+}
+
 impl Goal {
     pub(super) fn of(segment: &ActiveSegment) -> Self {
         Self { next_index: segment.end().next_index, chain: segment.end().chain }
@@ -81,8 +96,17 @@ impl Goal {
 }
 
 impl<'a> LogFiles<'a> {
-    pub(super) fn new(io: &'a Io, mirror: &Path, end: Copied) -> Self {
-        Self { io, dir: bucket_dir(mirror, end.place().bucket_id), end }
+    pub(super) fn new(
+        io: &'a Io,
+        mirror: &Path,
+        objects: Option<Arc<ObjectMirror>>,
+        end: Copied,
+    ) -> Self {
+        Self { io, dir: bucket_dir(mirror, end.place().bucket_id), end, objects }
+    }
+
+    pub(super) fn bucket_id(&self) -> u16 {
+        self.end.place().bucket_id
     }
 
     pub(super) fn path(&self, number: u64) -> PathBuf {
@@ -90,33 +114,40 @@ impl<'a> LogFiles<'a> {
     }
 
     pub(super) async fn list(&self) -> Result<Listing, DiskError> {
+        if let Some(objects) = &self.objects {
+            return objects.list(self.bucket_id()).await;
+        }
         let mut listing = Listing::default();
         for entry in files_of(self.io, &self.dir).await? {
             if let Some((SegmentFile::Log, number)) = SegmentFile::parse(&entry.name) {
                 listing.lengths.insert(number, entry.len);
             }
-            let marked = entry.name.strip_suffix(MARK_SUFFIX);
-            listing.marked.extend(marked.and_then(|number| number.parse::<u64>().ok()));
+            listing.add_mark(&entry.name);
         }
         Ok(listing)
     }
 
     /// Marks a segment as corrupt. Durable on return.
     pub(super) async fn mark(&self, number: u64) -> Result<(), DiskError> {
-        self.io.disk().open(&self.mark_path(number), OpenOptions::OPEN_OR_CREATE).await?;
+        if let Some(objects) = &self.objects {
+            return objects.set(self.bucket_id(), &mark_name(number), Some(Bytes::new())).await;
+        }
+        self.io.disk().open(&self.dir.join(mark_name(number)), OpenOptions::OPEN_OR_CREATE).await?;
         self.io.disk().sync_dir(&self.dir).await
     }
 
     pub(super) async fn unmark(&self, number: u64) -> Result<(), DiskError> {
-        self.io.remove_if_present(&self.mark_path(number)).await
-    }
-
-    fn mark_path(&self, number: u64) -> PathBuf {
-        self.dir.join(format!("{number:010}{MARK_SUFFIX}"))
+        if let Some(objects) = &self.objects {
+            return objects.set(self.bucket_id(), &mark_name(number), None).await;
+        }
+        self.io.remove_if_present(&self.dir.join(mark_name(number))).await
     }
 
     /// Opens a segment so that reads see the device rather than the page cache; `None` if the file is missing.
     pub(super) async fn open(&self, number: u64) -> Result<Option<Arc<SegmentView>>, DiskError> {
+        if let Some(objects) = &self.objects {
+            return Ok(objects.open((self.bucket_id(), number)));
+        }
         let device = OpenOptions { direct: true, ..OpenOptions::READ };
         match open_segment(self.io, &self.path(number), device).await {
             Err(error) if error.kind == DiskErrorKind::NotFound => Ok(None),
@@ -163,15 +194,24 @@ impl<'a> LogFiles<'a> {
 
     /// Returns the stored length of a segment, or `None` if it is not compacted.
     pub(super) async fn compacted_len(&self, number: u64) -> Result<Option<u64>, DiskError> {
+        if let Some(objects) = &self.objects {
+            return Ok(objects.stored_len((self.bucket_id(), number)));
+        }
         Ok(self.open(number).await?.and_then(|view| view.compacted()).map(|it| it.stored_len()))
     }
 
     /// Reads a small file that only saves work. Returns `None` if it is missing or unreadable.
     pub(super) async fn read_hint(&self, name: &str, max_len: usize) -> Option<Bytes> {
+        if let Some(objects) = &self.objects {
+            return objects.get(self.bucket_id(), name).await;
+        }
         lines::read(self.io, &self.dir, name, max_len).await.ok()?
     }
 
     pub(super) async fn write_hint(&self, name: &str, bytes: Bytes) -> Result<(), BackupError> {
+        if let Some(objects) = &self.objects {
+            return Ok(objects.set(self.bucket_id(), name, Some(bytes)).await?);
+        }
         Ok(self.io.replace_file(&self.dir, name, bytes).await?)
     }
 
@@ -186,6 +226,9 @@ impl<'a> LogFiles<'a> {
     /// Completes a redaction that an interrupted backup run left unfinished. Also deletes that run's temporary files,
     /// because later erasures would not redact them.
     pub(super) async fn clean_up(&self) -> Result<(), DiskError> {
+        if self.objects.is_some() {
+            return Ok(());
+        }
         finish_overwrite(self.io, &self.dir).await?;
         for entry in files_of(self.io, &self.dir).await? {
             if entry.name.strip_suffix(".tmp").is_some_and(|stem| stem.parse::<u64>().is_ok()) {
@@ -279,12 +322,22 @@ impl<'a> LogFiles<'a> {
             }
         };
         let offset = verified.end.end().end_offset;
+        // An object can be corrupt outside its frames.
+        verified.header_fault = verified.header_fault.or_else(|| self.object_fault(number));
         verified.frame_fault = cause.map(|cause| self.fault(number, offset, &cause));
         Ok(verified)
     }
 
     pub(super) fn fault(&self, number: u64, offset: u64, cause: &str) -> Corruption {
-        Corruption { path: self.path(number), offset, cause: cause.to_owned() }
+        self.object_fault(number).unwrap_or_else(|| Corruption {
+            path: self.path(number),
+            offset,
+            cause: cause.to_owned(),
+        })
+    }
+
+    fn object_fault(&self, number: u64) -> Option<Corruption> {
+        self.objects.as_ref()?.fault((self.bucket_id(), number))
     }
 }
 

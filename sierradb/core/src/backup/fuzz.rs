@@ -6,6 +6,7 @@ use bytes::Bytes;
 use sierradb_io::Io;
 
 use super::catalog::Catalog;
+use super::objects::pieces::Pieces;
 use super::origin::Moment;
 use crate::base::lines;
 use crate::directory::data_dir::CATALOG_NAME;
@@ -19,6 +20,7 @@ use crate::directory::data_dir::CATALOG_NAME;
 pub async fn check_catalog(io: &Io, dir: &Path, bytes: &[u8]) -> bool {
     drop(load(io, dir, Bytes::copy_from_slice(bytes)).await);
     let Ok(text) = std::str::from_utf8(bytes) else { return false };
+    check_pieces(text);
     let Some(catalog) = load(io, dir, lines::encode(text)).await else { return false };
     for moment in catalog.moments() {
         assert!(moment.sizes().validate().is_ok() && catalog.is_of(&moment), "{moment:?}");
@@ -38,6 +40,17 @@ pub async fn check_catalog(io: &Io, dir: &Path, bytes: &[u8]) -> bool {
 
     store(io, dir, &with_next_snapshot(&catalog)).await;
     true
+}
+
+/// Checks that the list of pieces in a catalog for object storage survives a round trip.
+fn check_pieces(text: &str) {
+    let read = |text: &str| Pieces::read(&lines::decode(&lines::encode(text)).ok()?);
+    if let Some(pieces) = read(text) {
+        assert_eq!(
+            read(&format!("segment_size_bytes = {}\n{}", u64::MAX, pieces.text())),
+            Some(pieces)
+        );
+    }
 }
 
 /// Overwrites the catalog file with the bytes in `file`, then loads it. Returns `None` if loading fails.

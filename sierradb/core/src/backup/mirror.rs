@@ -1,6 +1,7 @@
 //! Reads a finished backup for a restore or a check.
 
 use std::path::Path;
+use std::sync::Arc;
 
 use sierradb_io::{Io, mutant};
 
@@ -9,28 +10,42 @@ use super::copy::Copied;
 use super::erasure::Tombstones;
 use super::error::BackupError;
 use super::files::{LogFiles, LogReader, TOO_SHORT};
+use super::objects::ObjectMirror;
 use super::origin::{Frames, LogPlace, Moment};
 
-/// A backup directory with at least one snapshot, opened for reading without a lock.
+/// A backup with at least one snapshot, opened for reading without a lock.
 pub(super) struct Mirror<'a> {
     io: &'a Io,
     pub(super) dir: &'a Path,
+    pub(super) objects: Option<Arc<ObjectMirror>>,
     pub(super) catalog: Catalog,
 }
 
 impl<'a> Mirror<'a> {
-    pub(super) async fn open(io: &'a Io, dir: &'a Path) -> Result<Self, BackupError> {
-        let catalog = Catalog::load(io, dir).await?.filter(|it| it.moments().next().is_some());
+    pub(super) async fn open(
+        io: &'a Io,
+        dir: &'a Path,
+        objects: Option<Arc<ObjectMirror>>,
+    ) -> Result<Self, BackupError> {
+        let catalog = match &objects {
+            Some(objects) => objects.load().await?,
+            None => Catalog::load(io, dir).await?,
+        };
+        let catalog = catalog.filter(|it| it.moments().next().is_some());
         let catalog = catalog.ok_or_else(|| BackupError::NoBackup { dir: dir.to_owned() })?;
-        Ok(Self { io, dir, catalog })
+        Ok(Self { io, dir, objects, catalog })
     }
 
     /// Returns the tombstones of `log` that the backup has not applied yet, including tombstones that an unfinished
     /// backup run has copied.
     pub(super) async fn unapplied(&self, log: Copied) -> Result<Tombstones, BackupError> {
         let bucket_id = log.place().bucket_id;
-        let log =
-            LogFiles::new(self.io, self.dir, self.catalog.resume_point(bucket_id).unwrap_or(log));
+        let log = LogFiles::new(
+            self.io,
+            self.dir,
+            self.objects.clone(),
+            self.catalog.resume_point(bucket_id).unwrap_or(log),
+        );
         match self.catalog.unapplied(bucket_id) {
             Some(first) if !mutant!(self.io, restore_ignores_tombstones) => {
                 Tombstones::readable(&log, first).await
@@ -42,7 +57,8 @@ impl<'a> Mirror<'a> {
     /// Fails if a backup run has pruned the snapshot `moment` since the mirror was opened. The frames that were read
     /// meanwhile may then lack content.
     pub(super) async fn require_unpruned(&self, moment: &Moment) -> Result<(), BackupError> {
-        let oldest = Self::open(self.io, self.dir).await?.catalog.moments().next();
+        let oldest =
+            Self::open(self.io, self.dir, self.objects.clone()).await?.catalog.moments().next();
         if oldest.is_some_and(|it| it.event_count() > moment.event_count()) {
             return Err(BackupError::Pruned { dir: self.dir.to_owned() });
         }
@@ -51,7 +67,11 @@ impl<'a> Mirror<'a> {
 
     /// Returns each bucket's log files, up to the newest snapshot.
     pub(super) fn logs(&self) -> Vec<LogFiles<'a>> {
-        self.catalog.logs.iter().map(|end| LogFiles::new(self.io, self.dir, *end)).collect()
+        self.catalog
+            .logs
+            .iter()
+            .map(|end| LogFiles::new(self.io, self.dir, self.objects.clone(), *end))
+            .collect()
     }
 }
 

@@ -7,6 +7,8 @@
 //! Each run also checks the length of every file and re-reads a share of the old data. It fetches corrupt frames from the
 //! origin again, or fails. [`inspect`] reads everything and tells which snapshots can be restored.
 //!
+//! A mirror is a directory, or a prefix in object storage; see [`Location`].
+//!
 //! [`restore()`] copies a mirror up to one of its snapshots into an empty directory. The result is another database: it has
 //! neither the votes nor the id of the old one, and a [`Fork`] records where it left the old history.
 //!
@@ -41,6 +43,7 @@ mod files;
 mod fork;
 pub(crate) mod fuzz;
 mod mirror;
+mod objects;
 mod origin;
 mod prune;
 pub(crate) mod pruning_state;
@@ -58,13 +61,14 @@ mod staging;
 mod target;
 mod trims;
 
-pub use check::{Inspection, check, inspect};
+pub use check::{Inspection, check, inspect, inspect_at};
 pub use copy::Pace;
 pub use error::BackupError;
 pub use fork::Fork;
+pub use objects::Location;
 pub use origin::{Frames, LogPlace, Moment, Origin};
 pub use report::{Corruption, OnProgress, OnReport, Progress, Report};
-pub use restore::{RestoreOptions, Restored, restore, restore_with};
+pub use restore::{RestoreOptions, Restored, restore, restore_from, restore_with};
 pub use run::{BackedUp, BackupOptions, back_up, back_up_to, back_up_with};
 #[doc(hidden)]
 pub use {

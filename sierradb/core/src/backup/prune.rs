@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use sierradb_io::{mutant, site};
 
-use super::copy::Needs;
+use super::copy::{Copied, Needs};
 use super::error::BackupError;
 use super::files::LogFiles;
 use super::origin::{Moment, Origin};
@@ -19,6 +19,7 @@ use super::report::Report;
 use super::rewrite::prune_segment;
 use super::run::Run;
 use crate::base::features::Feature;
+use crate::base::knobs::PRUNE_SAVE_EVENTS;
 use crate::base::limits::{PRUNE_FIRST_SEGMENTS, PRUNE_SHARE_PERCENT};
 
 impl<O: Origin> Run<'_, O> {
@@ -28,6 +29,9 @@ impl<O: Origin> Run<'_, O> {
         now: &Moment,
         keep: Duration,
     ) -> Result<(), BackupError> {
+        if self.objects.is_some() {
+            return Ok(());
+        }
         // Release 0.5.0 cannot read compacted segments, and refuses format 2.
         if self.catalog.require(Needs { is_format_2: true, ..Needs::default() }) {
             self.save_both().await?;
@@ -60,17 +64,14 @@ impl<O: Origin> Run<'_, O> {
             self.catalog.moments().next()
         };
         let Some(oldest) = oldest else { return Ok(()) };
-        for (end, events) in self.catalog.logs.clone().into_iter().zip(&oldest.events) {
+        // The logs include what an interrupted run has copied, so that a repair keeps it.
+        for (end, events) in self.catalog.ends().into_iter().zip(&oldest.events) {
             let log = self.files(end);
             let mut state = PruningState::load(&log, &oldest, *events).await;
-            let before = state.encode();
-            if self.catalog.needs.removals.contains(Feature::Trim) {
+            if self.catalog.needs.removals.contains(Feature::Trim) && end.last_segment() > 1 {
                 self.read_trims(&log, &mut state, *events).await?;
             }
             self.prune_segments(&log, &mut state).await?;
-            if state.encode() != before {
-                state.store(&log).await?;
-            }
         }
         Ok(())
     }
@@ -82,26 +83,34 @@ impl<O: Origin> Run<'_, O> {
         state: &mut PruningState,
         events: u64,
     ) -> Result<(), BackupError> {
-        let (mut repaired, first, saved) = (0, state.position(), state.clone());
+        let (mut repaired, first, mut saved) = (0, state.position(), state.clone());
         let size = log.end.segment.header().segment_size_bytes;
         let total_bytes =
             log.end.place().bytes_before(size).saturating_sub(first.bytes_before(size));
-        loop {
+        while state.trims.events < events {
+            let goal = events.min(state.trims.events + PRUNE_SAVE_EVENTS.get());
             let on_report = &mut *self.on_report;
             let on_read = &mut |place: super::LogPlace| {
                 let bytes = place.bytes_before(size) - first.bytes_before(size);
                 on_report(Report::Verifying { bytes, total_bytes });
             };
-            match state.advance(log, events, on_read).await {
+            match state.advance(log, goal, on_read).await {
                 Err(BackupError::NoFrame { place, .. }) if place.segment > repaired => {
                     repaired = place.segment;
                     self.verify_segment(log.end, repaired).await?;
                     // The frames that were read may have come from a file of another log.
                     *state = saved.clone();
                 }
-                read => return read.map_err(|error| log.blame(self.dir, error)),
+                Err(error) => return Err(log.blame(self.dir, error)),
+                // Only the link from the second segment proves that the first one belongs to this log.
+                Ok(()) if state.position().segment == 1 => {}
+                Ok(()) => {
+                    state.store(log).await?;
+                    saved = state.clone();
+                }
             }
         }
+        Ok(())
     }
 
     /// Rewrites the full segments that are plain, or may shrink by [`PRUNE_SHARE_PERCENT`].
@@ -111,7 +120,8 @@ impl<O: Origin> Run<'_, O> {
         state: &mut PruningState,
     ) -> Result<(), BackupError> {
         let (expired, mut due) = (state.trims.expired(), Vec::new());
-        for number in 1..log.end.last_segment() {
+        let listed = self.catalog.logs.get(usize::from(log.bucket_id()));
+        for number in 1..listed.map_or(0, Copied::last_segment) {
             let bytes = state.most_bytes(number, &expired);
             if log
                 .compacted_len(number)
@@ -131,6 +141,11 @@ impl<O: Origin> Run<'_, O> {
                 .await?;
             self.io.mark(site!("backup.segment_pruned"));
             state.set_dropped(number, &expired);
+            // New pieces count only once the catalog lists them, which must happen before `state` is stored.
+            if self.is_save_due() || due.last() == Some(&number) {
+                self.save().await?;
+                state.store(log).await?;
+            }
         }
         Ok(())
     }

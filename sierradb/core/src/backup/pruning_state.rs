@@ -5,7 +5,8 @@
 //!
 //! 1. the database id (16 bytes) and the bucket;
 //! 2. the position in the log: segment, offset, next index, term, chained checksum and number of events;
-//! 3. for each segment up to there, the size of its largest event, its number of partitions and their sequence ranges;
+//! 3. for each segment up to there, the bytes of its events in 32 size classes, its number of partitions, and their
+//!    sequence ranges;
 //! 4. the set of the events without content, and a complete [`removals` file](crate::index::removed::file).
 
 use std::collections::BTreeMap;
@@ -41,7 +42,8 @@ pub(crate) struct PruningState {
 
 #[derive(Clone, Default)]
 struct SegmentSummary {
-    largest_event_bytes: u64,
+    /// Element `n` is the total size of the events that have at least `2^n` and fewer than `2^(n+1)` bytes.
+    bytes_by_size: [u64; 32],
     ranges: Ranges,
 }
 
@@ -83,8 +85,10 @@ impl PruningState {
             let summary = self.segments.entry(number).or_default();
             summary.ranges.add(&frame.header);
             for event in event_keys(frame).into_iter().flat_map(|(_, events)| events.flatten()) {
-                summary.largest_event_bytes =
-                    summary.largest_event_bytes.max(event.encoded_len().into());
+                let len = event.encoded_len();
+                if let Some(bytes) = summary.bytes_by_size.get_mut(len.ilog2() as usize) {
+                    *bytes += u64::from(len);
+                }
             }
         };
         self.trims.advance(log, &mut self.end, events, visit, on_read).await?;
@@ -94,8 +98,14 @@ impl PruningState {
 
     /// Returns an upper bound on the bytes that `events` take in a segment.
     pub(super) fn most_bytes(&self, number: u64, events: &EventSet) -> u64 {
-        let summary = self.segments.get(&number);
-        summary.map_or(0, |it| it.ranges.count(events).saturating_mul(it.largest_event_bytes))
+        let Some(summary) = self.segments.get(&number) else { return 0 };
+        // For any size, the events take at most that size each, plus the bytes of all events that are as large.
+        let (count, mut larger, mut bound) = (summary.ranges.count(events), 0_u64, u64::MAX);
+        for (class, bytes) in summary.bytes_by_size.iter().enumerate().rev() {
+            bound = bound.min(count.saturating_mul(2 << class).saturating_add(larger));
+            larger = larger.saturating_add(*bytes);
+        }
+        bound
     }
 
     /// Records that a segment no longer has the content of `events`.
@@ -122,7 +132,7 @@ impl PruningState {
             numbers.into_iter().for_each(|number| varint::put(out, number));
             for number in 1..=segment {
                 let summary = self.segments.get(&number).cloned().unwrap_or_default();
-                varint::put(out, summary.largest_event_bytes);
+                summary.bytes_by_size.iter().for_each(|bytes| varint::put(out, *bytes));
                 varint::put(out, summary.ranges.0.len() as u64);
                 summary.ranges.numbers().for_each(|number| varint::put(out, number));
             }
@@ -151,9 +161,12 @@ impl PruningState {
         let end = ActiveSegment::resume(SegmentHeader { number, ..*self.end.header() }, end);
         let mut segments = BTreeMap::new();
         for number in 1..=number {
-            let (largest_event_bytes, mut ranges) = (varint::take(rest)?, Ranges::default());
+            let SegmentSummary { mut bytes_by_size, mut ranges } = SegmentSummary::default();
+            for bytes in &mut bytes_by_size {
+                *bytes = varint::take(rest)?;
+            }
             (0..varint::take(rest)?).try_for_each(|_| ranges.take(rest))?;
-            segments.insert(number, SegmentSummary { largest_event_bytes, ranges });
+            segments.insert(number, SegmentSummary { bytes_by_size, ranges });
         }
         let compacted = EventSet::take(rest)?;
         let trims = Trims { state: RemovalState::decode(rest)?, compacted, events };

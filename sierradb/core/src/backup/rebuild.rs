@@ -8,7 +8,7 @@
 use bytes::Bytes;
 use sierradb_io::DiskError;
 
-use super::copy::{FileWriter, Needs, Paced};
+use super::copy::{Needs, Paced, Sink};
 use super::error::BackupError;
 use super::files::{Goal, LogFiles, follow, shortfall};
 use super::origin::{LogPlace, Origin};
@@ -44,7 +44,7 @@ pub(super) struct Rebuilt {
 }
 
 impl Rebuilt {
-    /// Writes the segment that begins with `start` to `file`.
+    /// Writes the frames of the segment that begins with `start` to `sink`.
     ///
     /// # Errors
     /// Fails with [`BackupError::NoFrame`] if neither source has a frame or the result does not end at `goal`. Also
@@ -55,7 +55,7 @@ impl Rebuilt {
         start: ActiveSegment,
         goal: Option<Goal>,
         guide: Guide,
-        file: &mut FileWriter<'_>,
+        sink: &mut Sink<'_>,
     ) -> Result<Self, BackupError> {
         let (needs, waste) = Default::default();
         let mut rebuilt =
@@ -65,7 +65,6 @@ impl Rebuilt {
         if let Some(view) = files.open(start.header().number).await? {
             old = Some(Window::open(view).await?.with(Unreadable::IsDamage));
         }
-        file.write(start.header().encode(), 0).await?;
         while is_wanted(rebuilt.end.end().next_index) {
             let place = LogPlace::end_of(&rebuilt.end);
             let mut own = None;
@@ -107,7 +106,7 @@ impl Rebuilt {
             follow(&mut rebuilt.end, &bytes, goal).map_err(|cause| place.lacks(cause))?;
             let followed = usize::try_from(rebuilt.end.end().end_offset - place.offset);
             bytes.truncate(followed.unwrap_or(usize::MAX));
-            file.write(bytes, place.offset).await?;
+            sink.write(bytes, place.offset).await?;
         }
         match shortfall(&rebuilt.end, goal) {
             Some(_) => {

@@ -63,6 +63,8 @@ pub enum Report {
         /// An upper bound on the total number of bytes to search.
         total_bytes: u64,
     },
+    /// The object store keeps deleted objects as old versions, so erasures and pruning do not remove their content.
+    VersionsKept,
     /// Snapshots were removed because of their age.
     SnapshotsRemoved {
         /// The number of removed snapshots.

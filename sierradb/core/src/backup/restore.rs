@@ -13,6 +13,7 @@ use super::error::BackupError;
 use super::files::LogFiles;
 use super::fork::Fork;
 use super::mirror::{Mirror, frames_after};
+use super::objects::{Location, explain};
 use super::origin::{LogPlace, Moment};
 use super::report::{OnProgress, OnReport, Progress, Report, only_copying};
 use super::salvage;
@@ -131,6 +132,20 @@ pub async fn restore_with(
     options: RestoreOptions,
     on_report: OnReport<'_>,
 ) -> Result<Restored, BackupError> {
+    restore_from(io, Location::Directory(from), dir, options, on_report).await
+}
+
+/// As [`restore_with`], for a backup at any location.
+///
+/// # Errors
+/// As [`restore`].
+pub async fn restore_from(
+    io: &Io,
+    from: Location<'_>,
+    dir: &Path,
+    options: RestoreOptions,
+    on_report: OnReport<'_>,
+) -> Result<Restored, BackupError> {
     restore_split(io, from, dir, options, None, on_report).await
 }
 
@@ -140,7 +155,7 @@ pub async fn restore_with(
 /// As [`restore`].
 pub fn restore_split<'a>(
     io: &'a Io,
-    from: &'a Path,
+    from: Location<'a>,
     dir: &'a Path,
     options: RestoreOptions,
     split: Option<Split<'a>>,
@@ -149,7 +164,8 @@ pub fn restore_split<'a>(
     // The future is boxed, so that other crates do not compile it again.
     Box::pin(async move {
         let (disk, io) = TargetDisk::wrap(io);
-        let mirror = Mirror::open(&io, from).await?;
+        let (from, objects) = from.open(&io);
+        let mirror = Mirror::open(&io, from, objects).await?;
         if let Some(fault) = &mirror.catalog.fault {
             on_report(Report::SpareCatalogUsed(fault.clone()));
         }
@@ -165,9 +181,10 @@ pub fn restore_split<'a>(
             sizes.bucket_count = split.bucket_count;
         }
         let restored = match staging::is_committed(&io, dir).await? {
-            true => finish_committed(&io, dir, &mirror, moment, &sizes, on_report).await?,
-            false => build(&io, &mirror, moment, dir, &sizes, options, split, on_report).await?,
+            true => finish_committed(&io, dir, &mirror, moment, &sizes, on_report).await,
+            false => build(&io, &mirror, moment, dir, &sizes, options, split, on_report).await,
         };
+        let restored = restored.map_err(|it| explain(mirror.objects.as_deref(), it))?;
         disk.report(on_report);
         Ok(restored)
     })
@@ -361,7 +378,7 @@ async fn copy(
         writer.compact().await?;
         on_report(Report::Copying(*progress));
     }
-    Ok(writer.sync().await?)
+    writer.sync().await
 }
 
 /// Finishes a restore that was interrupted after its commit point. Fails unless the database in `dir` matches the

@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use bytes::Bytes;
 use sierradb_io::{Io, OpenOptions, site};
 
 use super::LogPlace;
@@ -16,7 +17,8 @@ use crate::segment::around::Unreadable;
 use crate::segment::compacted::{CompactError, compact_file, compact_within};
 use crate::segment::file::{ActiveSegment, SegmentFile};
 use crate::segment::frame::{self, Frame};
-use crate::segment::patch::FramePatch;
+use crate::segment::patch::{FramePatch, overlapping};
+use crate::segment::redact::redact;
 
 /// The result of [`redact_segment`].
 pub(super) struct RedactedSegment {
@@ -108,6 +110,18 @@ impl Batch<'_> {
 }
 
 async fn write(log: &LogFiles<'_>, journal: Journal) -> Result<(), BackupError> {
+    if let Some(objects) = &log.objects {
+        let patch = |start, frames: &Bytes| {
+            let mut frames = frames.to_vec();
+            for patch in overlapping(&journal.frames, start..start + frames.len() as u64) {
+                patch.apply(&mut frames, start);
+            }
+            frames
+        };
+        let is_affected = |place| !overlapping(&journal.frames, place).is_empty();
+        log.io.mark(site!("backup.segment_redacted"));
+        return objects.rewrite((log.bucket_id(), journal.segment), &is_affected, &patch).await;
+    }
     let path = log.path(journal.segment);
     let file = log.io.disk().open(&path, OpenOptions::WRITE).await?;
     let view = view_of(log.io, &log.dir, journal.segment, file, Unreadable::Fails).await?;
@@ -144,6 +158,20 @@ pub(super) async fn prune_segment(
 ) -> Result<(), BackupError> {
     let place = LogPlace { segment: number, offset: 0, ..log.end.place() };
     let flags_of = |partition, sequence| removed.final_flags(partition, sequence);
+    if let Some(objects) = &log.objects {
+        let prune = |_, frames: &Bytes| {
+            let mut pruned = frames.to_vec();
+            for frame in frame::all(frames) {
+                if let Ok(Some(redacted)) =
+                    redact(&frame, |it| flags_of(frame.header.partition, it))
+                {
+                    redacted.into_patch().apply(&mut pruned, 0);
+                }
+            }
+            pruned
+        };
+        return objects.rewrite((log.bucket_id(), number), &|_| true, &prune).await;
+    }
     let (name, source) = (
         SegmentFile::Log.name(number),
         log.open(number).await?.ok_or_else(|| place.lacks(MISSING))?,

@@ -9,19 +9,21 @@
 //! 7. [Prune](super::prune) the backup, if the caller asks for that.
 
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
-use sierradb_io::{Io, Mono, mutant};
+use sierradb_io::{DirLock, Io, Mono, mutant, site};
 
 use super::catalog::Catalog;
-use super::copy::{Copied, LogWriter, Needs, Pace, Paced};
+use super::copy::{Copied, LogWriter, Needs, Pace, Paced, Sink};
 use super::error::BackupError;
 use super::files::LogFiles;
+use super::objects::{Location, ObjectMirror, PieceWriter, explain};
 use super::origin::{LogPlace, Moment, Origin};
 use super::report::{OnProgress, OnReport, Progress, Report, only_copying};
 use super::source::sound;
 use super::target::{self, TargetDisk};
-use crate::base::limits::BACKUP_SAVE_INTERVAL;
+use crate::base::limits::{BACKUP_SAVE_INTERVAL, OBJECTS_SAVE_INTERVAL_MS};
 use crate::directory::data_dir::CATALOG_NAME;
 use crate::directory::log_ends::files_of;
 use crate::directory::manifest::MANIFEST_NAME;
@@ -46,11 +48,13 @@ pub struct BackupOptions {
     pub keep: Option<Duration>,
 }
 
-/// The state of one backup run, during which the backup directory is locked.
+/// The state of one backup run, which has locked the directory or raised the epoch of the objects.
 pub(super) struct Run<'a, O> {
     pub(super) io: &'a Io,
     pub(super) disk: &'a TargetDisk,
     pub(super) dir: &'a Path,
+    /// The store that has the backup, unless `dir` is a directory.
+    pub(super) objects: Option<Arc<ObjectMirror>>,
     pub(super) origin: Paced<'a, O>,
     pub(super) catalog: Catalog,
     pub(super) on_report: OnReport<'a>,
@@ -88,34 +92,32 @@ pub async fn back_up_with(
     pace: Pace,
     on_report: OnReport<'_>,
 ) -> Result<BackedUp, BackupError> {
-    back_up_to(io, origin, dir, BackupOptions { pace, keep: None }, on_report).await
+    back_up_to(io, origin, Location::Directory(dir), BackupOptions { pace, keep: None }, on_report)
+        .await
 }
 
-/// Like [`back_up_with`], with all options.
+/// Like [`back_up_with`], to any location and with all options.
 ///
 /// # Errors
 /// Fails like [`back_up`].
 pub async fn back_up_to(
     io: &Io,
     origin: &mut impl Origin,
-    dir: &Path,
+    location: Location<'_>,
     BackupOptions { pace, keep }: BackupOptions,
     on_report: OnReport<'_>,
 ) -> Result<BackedUp, BackupError> {
     let (disk, io) = TargetDisk::wrap(io);
     let (disk, io) = (&*disk, &io);
-    if Catalog::load(io, dir).await?.is_none() {
-        target::require_empty(io, dir, &[&format!("{CATALOG_NAME}.tmp")]).await?;
-    }
-    let _lock = target::lock(io, dir).await?;
-    // A manifest means that a server has used this directory. Its logs may contain events past the ends in the catalog,
-    // which a backup would truncate.
-    if files_of(io, dir).await?.iter().any(|entry| entry.name == MANIFEST_NAME) {
-        return Err(BackupError::NotEmpty { dir: dir.to_owned(), name: MANIFEST_NAME.to_owned() });
-    }
+    let (dir, objects) = location.open(io);
+    // The catalog is read before the snapshot is taken, so that it cannot be newer.
+    let (_lock, catalog) = match &objects {
+        Some(objects) => (None, objects.prepare(on_report).await?),
+        None => (Some(lock(io, dir).await?), Catalog::load(io, dir).await?),
+    };
     let moment = origin.moment().await?;
     moment.sizes().validate()?;
-    let catalog = match Catalog::load(io, dir).await? {
+    let catalog = match catalog {
         Some(catalog) if catalog.is_of(&moment) => catalog,
         Some(catalog) if catalog.moments().next().is_some() => {
             return Err(BackupError::OtherDatabase { dir: dir.to_owned() });
@@ -128,6 +130,7 @@ pub async fn back_up_to(
         io,
         disk,
         dir,
+        objects,
         origin,
         catalog,
         on_report,
@@ -136,15 +139,35 @@ pub async fn back_up_to(
         saved_at,
         has_new_suspects: false,
     };
-    let added = run.add(&moment).await?;
+    let added = Box::pin(run.add(&moment)).await.map_err(|it| explain(run.objects.as_deref(), it));
+    if let Some(objects) = &run.objects
+        && !matches!(added, Ok(_) | Err(BackupError::Objects(_)))
+    {
+        drop(objects.withdraw().await); // if this fails, the next run deletes the uploads
+    }
+    let added = added?;
     disk.report(run.on_report);
     Ok(BackedUp { moment, added })
+}
+
+/// Locks `dir`, which must be empty or a backup.
+async fn lock(io: &Io, dir: &Path) -> Result<DirLock, BackupError> {
+    if Catalog::load(io, dir).await?.is_none() {
+        target::require_empty(io, dir, &[&format!("{CATALOG_NAME}.tmp")]).await?;
+    }
+    let lock = target::lock(io, dir).await?;
+    // A manifest means that a server has used this directory. Its logs may contain events past the ends in the catalog,
+    // which a backup would truncate.
+    if files_of(io, dir).await?.iter().any(|entry| entry.name == MANIFEST_NAME) {
+        return Err(BackupError::NotEmpty { dir: dir.to_owned(), name: MANIFEST_NAME.to_owned() });
+    }
+    Ok(lock)
 }
 
 impl<'a, O: Origin> Run<'a, O> {
     /// Returns the files of the log that ends at `end`.
     pub(super) fn files(&self, end: Copied) -> LogFiles<'a> {
-        LogFiles::new(self.io, self.dir, end)
+        LogFiles::new(self.io, self.dir, self.objects.clone(), end)
     }
 
     async fn add(&mut self, moment: &Moment) -> Result<Progress, BackupError> {
@@ -155,7 +178,10 @@ impl<'a, O: Origin> Run<'a, O> {
         // Write the catalog before any segment, so that segments without a catalog are never mistaken for a backup.
         // Also, a killed run may have left its catalog unsynced, and after a power loss the catalog must not refer to
         // data that is truncated below.
-        self.save().await?;
+        match &self.objects {
+            Some(objects) => objects.begin(&self.catalog).await?,
+            None => self.save().await?,
+        }
         self.repair_suspects().await?;
         if let Some(keep) = self.keep {
             self.prepare_pruning(moment, keep).await?;
@@ -165,7 +191,8 @@ impl<'a, O: Origin> Run<'a, O> {
         let added = self.copy(moment).await?;
         self.catalog.add(moment);
         self.save_both().await?;
-        if self.has_new_suspects {
+        // In object storage, this also confirms that all uploads have arrived.
+        if self.has_new_suspects || self.objects.is_some() {
             self.repair_suspects().await?;
         }
         self.erase(&old_snapshot).await?;
@@ -173,6 +200,9 @@ impl<'a, O: Origin> Run<'a, O> {
         self.reread(&old_ends, elapsed_ms).await?;
         if let Some(keep) = self.keep {
             self.prune(moment, keep).await?;
+        }
+        if self.objects.is_some() {
+            self.save_both().await?; // deletes the pieces that this run has replaced
         }
         Ok(added)
     }
@@ -234,7 +264,7 @@ impl<'a, O: Origin> Run<'a, O> {
         let total_events = moment.event_count().saturating_sub(had);
         let mut progress = Progress { total_events, ..Progress::default() };
         for (log, events) in ends.into_iter().zip(moment.events.clone()) {
-            let mut writer = LogWriter::open(self.io, self.dir, log).await?;
+            let mut writer = self.open_writer(log).await?;
             writer.compresses = self.keep.is_some();
             // The end positions of completed segments. They enter the catalog only with a resume point, after a sync,
             // because the catalog can be saved at any time.
@@ -271,6 +301,24 @@ impl<'a, O: Origin> Run<'a, O> {
         Ok(progress)
     }
 
+    async fn open_writer(&mut self, log: Copied) -> Result<LogWriter<'a>, BackupError> {
+        let Some(objects) = self.objects.clone() else {
+            return LogWriter::open(self.io, self.dir, log).await;
+        };
+        let (files, end) = (self.files(log), log.place());
+        // Each piece repeats the header of its segment, which the catalog does not have.
+        let open = || async {
+            objects.truncate(log).await?;
+            files
+                .start_of(end.segment)
+                .await?
+                .ok_or_else(|| end.lacks("the segment header is corrupt"))
+        };
+        let start = self.with_repair(&files, end.segment, open).await?;
+        let sink = Sink::Pieces(PieceWriter::resume(&objects, *start.header()));
+        Ok(LogWriter::new(self.io, files.dir, Some(sink), log))
+    }
+
     /// Records the synced progress of `writer` since `start` in the catalog: the resume point, the lengths of completed
     /// segments, and the first unapplied tombstone.
     fn record(
@@ -295,24 +343,42 @@ impl<'a, O: Origin> Run<'a, O> {
         if self.catalog.require(needs) && needs.removals.allow_removals() {
             // Do not use `save`: this write records no copy progress, so it must not reset the timer for the next
             // resume point.
-            self.catalog.store(self.io, self.dir).await?;
+            self.store().await?;
         }
         Ok(())
     }
 
     pub(super) fn is_save_due(&self) -> bool {
-        self.io.clock().now().since(self.saved_at) >= BACKUP_SAVE_INTERVAL
+        let interval = match self.objects {
+            Some(_) => Duration::from_millis(self.io.knob(
+                site!("backup.save_ms"),
+                OBJECTS_SAVE_INTERVAL_MS,
+                0,
+            )),
+            None => BACKUP_SAVE_INTERVAL,
+        };
+        self.io.clock().now().since(self.saved_at) >= interval
     }
 
-    /// Stores the catalog and its spare copy.
+    /// Stores the catalog and its spare copy. In object storage, this also deletes the pieces that they do not list.
     pub(super) async fn save_both(&mut self) -> Result<(), BackupError> {
+        if let Some(objects) = &self.objects {
+            return objects.store_and_sweep(&self.catalog).await;
+        }
         self.save().await?;
         Ok(self.catalog.store_spare(self.io, self.dir).await?)
     }
 
+    async fn store(&mut self) -> Result<(), BackupError> {
+        match &self.objects {
+            Some(objects) => objects.store(&self.catalog).await,
+            None => Ok(self.catalog.store(self.io, self.dir).await?),
+        }
+    }
+
     /// Stores the catalog. Everything that it refers to must be durable already.
     pub(super) async fn save(&mut self) -> Result<(), BackupError> {
-        self.catalog.store(self.io, self.dir).await?;
+        self.store().await?;
         self.saved_at = self.io.clock().now();
         Ok(())
     }

@@ -150,6 +150,7 @@ pub(super) async fn redact(
     let log = LogFiles::new(
         io,
         dir,
+        None,
         Copied { segment: end, last_frame_offset: FIRST_FRAME_OFFSET, events: 0 },
     );
     finish_overwrite(io, &log.dir).await?;

@@ -12,9 +12,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use sierradb_io::{mutant, site};
 
-use super::copy::{Copied, FileWriter, wide};
+use super::copy::{Copied, Sink, wide};
 use super::error::BackupError;
 use super::files::{Goal, LogFiles, TOO_SHORT};
+use super::objects::PieceWriter;
 use super::origin::{LogPlace, Origin};
 use super::rebuild::{Guide, Rebuilt};
 use super::report::{Corruption, Report};
@@ -200,46 +201,67 @@ impl<O: Origin> Run<'_, O> {
     ) -> Result<ActiveSegment, BackupError> {
         let (io, number) = (self.io, start.header().number);
         io.mark(site!("backup.segment_repaired"));
-        create_dirs(io, &files.dir).await?;
+        let is_local = files.objects.is_none();
+        if is_local {
+            create_dirs(io, &files.dir).await?;
+        }
         files.mark(number).await?;
         let temporary = files.path(number).with_extension("tmp");
         let mut guide = if fault.cause == TOO_SHORT { Guide::Origin } else { Guide::Mirror };
         let written = loop {
-            io.remove_if_present(&temporary).await?;
-            let mut file = FileWriter::create(io, &temporary).await?;
-            match Rebuilt::write(files, &mut self.origin, start, goal, guide, &mut file).await {
-                Err(BackupError::NoFrame { .. }) if guide == Guide::Mirror => guide = Guide::Origin,
-                written => break written.map(|rebuilt| (rebuilt, file)),
-            }
-        };
-        let (Rebuilt { end, needs, waste, compacted_events, may_hold_erased }, mut file) =
-            match written {
-                Ok(written) => written,
-                Err(error) => {
+            let mut sink = match &files.objects {
+                Some(objects) => Sink::Pieces(PieceWriter::create(objects, *start.header())),
+                None => {
                     io.remove_if_present(&temporary).await?;
-                    let BackupError::NoFrame { cause, .. } = error else { return Err(error) };
-                    let cause = format!(
-                        "{fault}. The server cannot supply this data either ({cause}): keep this backup, and back up into a new directory"
-                    );
-                    return Err(BackupError::Damaged { dir: self.dir.to_owned(), cause });
+                    Sink::create_file(io, &temporary, *start.header()).await?
                 }
             };
+            match Rebuilt::write(files, &mut self.origin, start, goal, guide, &mut sink).await {
+                Err(BackupError::NoFrame { .. }) if guide == Guide::Mirror => guide = Guide::Origin,
+                written => break written.map(|rebuilt| (rebuilt, sink)),
+            }
+        };
+        let (Rebuilt { end, needs, waste, compacted_events, may_hold_erased }, sink) = match written
+        {
+            Ok(written) => written,
+            Err(error) => {
+                if is_local {
+                    io.remove_if_present(&temporary).await?;
+                }
+                let BackupError::NoFrame { cause, .. } = error else { return Err(error) };
+                let cause = format!(
+                    "{fault}. The server cannot supply this data either ({cause}): keep this backup, and back up into a new directory"
+                );
+                return Err(BackupError::Damaged { dir: self.dir.to_owned(), cause });
+            }
+        };
         self.require(needs).await?;
         if may_hold_erased {
             self.catalog.set_all_unapplied(files.end.place().bucket_id);
             self.save().await?;
         }
-        if !mutant!(io, mirror_repair_not_synced) {
-            file.sync().await?;
+        match sink {
+            Sink::Pieces(mut pieces) => {
+                pieces.sync().await?;
+                self.save().await?;
+            }
+            Sink::File(mut file) => {
+                if !mutant!(io, mirror_repair_not_synced) {
+                    file.sync().await?;
+                }
+                io.disk().rename(&temporary, &files.path(number)).await?;
+                io.disk().sync_dir(&files.dir).await?;
+            }
         }
-        io.disk().rename(&temporary, &files.path(number)).await?;
-        io.disk().sync_dir(&files.dir).await?;
         let path = fault.path.clone();
         (self.on_report)(Report::Repaired(fault));
         if compacted_events > 0 {
             (self.on_report)(Report::FetchedWithoutContent { path, events: compacted_events });
         }
-        if number < files.end.last_segment() && waste.is_worth_trying(end.end().end_offset) {
+        if is_local
+            && number < files.end.last_segment()
+            && waste.is_worth_trying(end.end().end_offset)
+        {
             compact_segment(io, &files.dir, number, &RemovalState::default()).await?;
         }
         Ok(end)

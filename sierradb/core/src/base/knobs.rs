@@ -93,6 +93,12 @@ sierradb_io::knobs! {
     /// The block table of a compacted segment is read in pages of this many rows. Each page takes 40 bytes of memory.
     TABLE_PAGE_BLOCKS: usize = 256, least 2;
 
+    /// While pruning reads a log, it saves its progress after this many events.
+    PRUNE_SAVE_EVENTS: u64 = 4_000_000, least 16;
+
+    /// The most bytes of frames in one object of a backup, unless a single read from the server is larger.
+    PIECE_BYTES: usize = 32 << 20, least 32 << 10;
+
     /// The number of bytes that a compaction processes between two pauses.
     COMPACTION_STEP_BYTES: u64 = 512 << 10, least 16 << 10;
 }

@@ -457,6 +457,18 @@ pub(crate) const MAX_RANGES_BYTES: usize = 2 << 20;
 /// overwriting the frame.
 pub(crate) const BACKUP_READ_ATTEMPTS: u32 = 3;
 
+/// The `BACKUP_SAVE_INTERVAL` of a backup to object storage, where each save ends a piece and waits for its upload.
+pub(crate) const OBJECTS_SAVE_INTERVAL_MS: u64 = 10_000;
+
+/// The number of pieces that a backup uploads at once. The copy waits for the oldest one.
+pub(crate) const PIECE_UPLOADS: usize = 3;
+
+/// How often one read starts again because a backup run has replaced its piece. Then the check or restore fails.
+pub(crate) const PIECE_RELOADS: u32 = 8;
+
+/// How often a backup run tries to write the spare catalog while other runs write it too. Then the run fails.
+pub(crate) const SPARE_CATALOG_ATTEMPTS: u32 = 4;
+
 /// Pruning rewrites a compressed segment once its expired events may take this share of it.
 pub(crate) const PRUNE_SHARE_PERCENT: u64 = 10;
 

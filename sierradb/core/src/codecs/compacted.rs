@@ -5,6 +5,7 @@ use super::removal::{content_of, sealed};
 use crate::segment::compacted::format::{
     Block, Head, MAGIC, TABLE_MAGIC, checksum, encode_block, encode_table,
 };
+use crate::segment::compacted::{pack, unpack};
 use crate::segment::file::{FIRST_FRAME_OFFSET, SegmentHeader};
 
 /// Adds a valid checksum to `bytes` and decodes them in four ways: as a compacted segment's header, as its block table,
@@ -15,6 +16,7 @@ use crate::segment::file::{FIRST_FRAME_OFFSET, SegmentHeader};
 /// offset.
 pub fn check_compacted(bytes: &[u8]) -> [bool; 4] {
     let compressed = zstd::bulk::compress(bytes, 1).expect("there is enough memory");
+    check_packed(bytes);
     let parts = [
         check_head(bytes),
         check_table(bytes),
@@ -22,6 +24,21 @@ pub fn check_compacted(bytes: &[u8]) -> [bool; 4] {
         check_block(&compressed, bytes.len()),
     ];
     parts.map(|part| part.is_some())
+}
+
+/// Unpacks `bytes` as an object of a backup, and also a valid object in which they replace the first head or a later
+/// part.
+fn check_packed(bytes: &[u8]) {
+    let frames = sample_frames();
+    let valid = pack(head_before(0).segment, &frames).expect("the frames are valid");
+    assert_eq!(unpack(&valid, frames.len()).1, frames);
+    let at = crc32c::crc32c(bytes) as usize % valid.len();
+    for (at, new) in [(0, bytes), (0, &sealed(MAGIC, bytes)), (at, bytes)] {
+        let mut file = valid.clone();
+        file.splice(at..valid.len().min(at + new.len()), new.iter().copied());
+        assert_eq!(unpack(&file, frames.len()).1.len(), frames.len());
+    }
+    assert_eq!(unpack(bytes, 100).1.len(), 100);
 }
 
 fn check_head(content: &[u8]) -> Option<()> {

@@ -122,7 +122,8 @@ pub fn sample_removal_formats() -> Vec<(&'static str, Vec<u8>)> {
     let mut ranges = Vec::new();
     [9, 77, 0, 100, 20, 1, 0, 3].into_iter().for_each(|number| varint::put(&mut ranges, number));
     let mut pruning = vec![0; 16];
-    [0, 1, 5_000, 9, 2, 77, 20, 300, 1, 0, 0, 20]
+    [&[0, 1, 5_000, 9, 2, 77, 20][..], &[30; 32], &[1, 0, 0, 20]]
+        .concat()
         .into_iter()
         .for_each(|number| varint::put(&mut pruning, number));
     sample_events().put(&mut pruning);

@@ -12,7 +12,7 @@ use sierradb_io::{DiskError, File};
 use crate::base::limits::MAX_UNREADABLE_PAGES;
 
 /// The value substituted for each unreadable byte.
-pub(super) const UNREADABLE: u8 = 0xdb;
+pub(crate) const UNREADABLE: u8 = 0xdb;
 
 /// The page size. A page is either entirely readable or entirely unreadable.
 pub(crate) const PAGE_BYTES: u64 = 4 << 10;

@@ -172,7 +172,7 @@ pub enum Command {
     /// Exit codes: 0 all events are stored, 2 invalid command line, 3 some or all events are not stored.
     #[command(after_help = IMPORT_EXAMPLES)]
     Import(ImportArgs),
-    /// Back up a running server or cluster to a directory, as one consistent snapshot
+    /// Back up a running server or cluster to a directory or S3, as one consistent snapshot
     ///
     /// Backups are incremental: a later run into the same directory copies only new events. It also resumes an interrupted run
     /// and repairs corrupt files in the backup.

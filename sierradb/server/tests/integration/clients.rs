@@ -10,7 +10,7 @@ mod gaps;
 mod groups;
 mod guide;
 mod identity;
-mod programs;
+pub(crate) mod programs;
 mod readme;
 mod removal;
 mod resume;

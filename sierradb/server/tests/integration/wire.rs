@@ -42,6 +42,7 @@ mod removal;
 mod retention;
 mod retention_time;
 #[cfg(target_os = "linux")]
+mod s3;
 mod surroundings;
 mod table;
 mod threads;

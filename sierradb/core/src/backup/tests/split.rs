@@ -73,7 +73,15 @@ async fn split(
     options: RestoreOptions,
 ) -> Result<Restored, BackupError> {
     let split = Split { bucket_count, groups: &mut NoGroups };
-    restore_split(io, Path::new("/mirror"), Path::new(dir), options, Some(split), &mut |_| {}).await
+    restore_split(
+        io,
+        crate::backup::Location::Directory(Path::new("/mirror")),
+        Path::new(dir),
+        options,
+        Some(split),
+        &mut |_| {},
+    )
+    .await
 }
 
 async fn refusal(io: &Io, bucket_count: u16, options: RestoreOptions) -> String {

@@ -12,10 +12,12 @@
 
 pub(crate) mod format;
 mod offline;
+mod packed;
 mod reader;
 mod table;
 mod writer;
 
 pub(crate) use offline::{Waste, compact_file, compact_within};
+pub(crate) use packed::{pack, unpack};
 pub(crate) use reader::CompactedFile;
 pub(crate) use writer::{CompactError, Compactor, expand, remove_draft, rewrite};

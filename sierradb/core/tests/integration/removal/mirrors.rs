@@ -4,8 +4,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use sierradb::backup::{
-    BackupError, Frames, LogPlace, Moment, Origin, Pace, Report, RestoreOptions, Restored,
-    back_up_with, check, inspect, restore_with,
+    BackupError, BackupOptions, Frames, Location, LogPlace, Moment, Origin, Pace, Report,
+    RestoreOptions, Restored, back_up_to, back_up_with, check, inspect, restore_with,
 };
 use sierradb::removal::Removal;
 use sierradb::{Database, Feature};
@@ -442,6 +442,30 @@ fn format_upgrade_during_a_backup_does_not_delay_saving_its_progress() {
         assert!(catalog(&world).starts_with("format = 2\n"));
         let reports = run_backup(&world, world.db.clone(), Pace::default()).await;
         assert!(matches!(reports[0], Report::Resumed { .. }), "{reports:?}");
+        check_mirror(&world).await;
+    });
+}
+
+#[test]
+fn a_repair_while_pruning_a_nearly_full_disk_keeps_what_an_interrupted_run_has_copied() {
+    simulated(11, async |mut world| {
+        world.fill(35).await;
+        world.remove(Removal::Trim, |_| true).await;
+        back_up(&world).await;
+        world.fill(90).await;
+        let run = run_backup(&world, world.db.clone(), Pace { bytes_per_second: 100_000 });
+        assert!(world.io.timeout(Duration::from_millis(1500), run).await.is_none());
+        world.host.power_loss();
+        world.restart().await;
+        assert!(catalog(&world).contains("resume.0") && catalog(&world).contains("bucket.0 = 2 "));
+        assert!(world.host.flip_bit("/mirror/buckets/00000/0000000002.seg", 4_200, 0));
+        world.host.inject(Fault::Fill { free_bytes: 15 * world.db.segment_size_bytes() });
+        let (mut options, mut repairs) = (BackupOptions::default(), 0);
+        options.keep = Some(Duration::from_secs(60));
+        let on_report = &mut |it| repairs += usize::from(matches!(it, Report::Repaired(_)));
+        let location = Location::Directory(Path::new(MIRROR));
+        back_up_to(&world.io, &mut world.db.clone(), location, options, on_report).await.unwrap();
+        assert_eq!(repairs, 1);
         check_mirror(&world).await;
     });
 }

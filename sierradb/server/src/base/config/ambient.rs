@@ -22,14 +22,14 @@ pub fn gather(
     file: Option<&str>,
     flags: Vec<(&'static str, &'static str, String)>,
 ) -> Result<Sources, ConfigError> {
-    Ok(Sources { file: read_file(file)?, environment: environment()?, flags })
+    Ok(Sources { file: read_file(file)?, environment: environment("SIERRA_")?, flags })
 }
 
-/// Returns the `SIERRA_` variables. A non-UTF-8 value is an error, because ignoring it could drop the password and
+/// Returns the variables with this prefix. A non-UTF-8 value is an error, because ignoring it could drop the password and
 /// leave the server open.
-fn environment() -> Result<Vec<(String, String)>, ConfigError> {
+pub(crate) fn environment(prefix: &str) -> Result<Vec<(String, String)>, ConfigError> {
     let named = std::env::vars_os().filter_map(|(name, value)| {
-        let name = name.into_string().ok().filter(|name| name.starts_with("SIERRA_"))?;
+        let name = name.into_string().ok().filter(|name| name.starts_with(prefix))?;
         Some((name, value))
     });
     let texts = named.map(|(name, value)| match value.into_string() {

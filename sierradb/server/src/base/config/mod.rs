@@ -10,7 +10,7 @@
 //! - An unknown key in a file and an empty string are errors, so that a typo cannot silently drop a password.
 //! - Secrets never appear in [`Config::shown`], which is the source of `CONFIG GET`.
 
-mod ambient;
+pub(crate) mod ambient;
 pub mod check;
 pub mod keys;
 pub mod load;

@@ -2,6 +2,9 @@
 
 mod meter;
 mod remote;
+#[cfg(feature = "s3")]
+mod s3;
+mod target;
 
 use std::io::Write;
 use std::path::PathBuf;
@@ -20,6 +23,7 @@ use sierradb_protocol::KeyRule;
 
 use self::meter::Meter;
 use self::remote::Remote;
+use self::target::Target;
 use crate::cli::output::{DAMAGED, FAILED, describe_lost_notes, is_of_notes, write_removal_loss};
 use crate::cli::tool::console::{Console, Stdio};
 use crate::cli::tool::time::{format_time, parse_age};
@@ -29,7 +33,7 @@ use crate::services::groups::ProgressSplitter;
 /// Arguments of `backup`.
 #[derive(Debug, Clone, Args)]
 pub struct BackupArgs {
-    /// Backup directory: a new or empty directory, or an existing backup of the same database
+    /// Directory or s3://BUCKET/PREFIX: new, empty, or an existing backup of the same database
     #[arg(value_name = "TARGET")]
     pub target: PathBuf,
     /// Maximum copy rate in MiB per second; 0 means no limit
@@ -50,7 +54,7 @@ pub struct BackupArgs {
 /// Arguments of `restore`.
 #[derive(Debug, Clone, Args)]
 pub struct RestoreArgs {
-    /// Backup directory to restore from
+    /// Directory or s3://BUCKET/PREFIX to restore from
     #[arg(value_name = "TARGET")]
     pub target: PathBuf,
     /// Data directory to create; it must be empty or not exist
@@ -87,9 +91,13 @@ pub async fn run_backup_on(
     args: &BackupArgs,
     console: &dyn Console,
 ) -> std::io::Result<u8> {
+    let target = match Target::open(io, &args.target, console) {
+        Ok(target) => target,
+        Err(error) => return fail(console, &error, ""),
+    };
     let mut meter = Meter::new(io, console);
     if args.check {
-        let inspected = backup::inspect(io, &args.target, &mut |it| meter.show(it)).await;
+        let inspected = backup::inspect_at(io, target.location(), &mut |it| meter.show(it)).await;
         drop(meter);
         return inspected.map_or_else(
             |error| fail(console, &error, ""),
@@ -100,7 +108,8 @@ pub async fn run_backup_on(
     (options.pace, options.keep) = (Pace { bytes_per_second: args.rate << 20 }, args.keep);
     let done = async {
         let mut origin = Remote::connect(io, &args.server, &warn).await?;
-        backup::back_up_to(io, &mut origin, &args.target, options, &mut |it| meter.show(it)).await
+        backup::back_up_to(io, &mut origin, target.location(), options, &mut |it| meter.show(it))
+            .await
     };
     let done = done.await;
     drop(meter);
@@ -143,6 +152,12 @@ pub async fn run_restore_on(
     args: &RestoreArgs,
     console: &dyn Console,
 ) -> std::io::Result<u8> {
+    let target = match target::require_local(&args.dir)
+        .and_then(|()| Target::open(io, &args.target, console))
+    {
+        Ok(target) => target,
+        Err(error) => return fail(console, &error, ""),
+    };
     let mut options = RestoreOptions::default();
     (options.until_ms, options.accept_holes) = (args.until, args.accept_hole);
     if let Some(until) = args.until.map(format_time) {
@@ -157,7 +172,7 @@ pub async fn run_restore_on(
     let mut groups = ProgressSplitter::default();
     let split = args.buckets.map(|bucket_count| Split { bucket_count, groups: &mut groups });
     let restored =
-        backup::restore_split(io, &args.target, &args.dir, options, split, on_report).await;
+        backup::restore_split(io, target.location(), &args.dir, options, split, on_report).await;
     drop(meter);
     match restored {
         Ok(restored) => print_restored(console, args, &restored).map(|()| 0),

@@ -2,9 +2,11 @@
 
 use std::fmt::Display;
 use std::io::Write;
+use std::sync::Arc;
 
 use indicatif::ProgressBar;
 use sierradb::backup::Report;
+use sierradb_io::Objects;
 
 use crate::cli::output::{FAILED, progress_bar};
 
@@ -24,6 +26,11 @@ pub trait Console: Sync {
 
     /// Receives every report of a backup or restore, including those that are not printed.
     fn observe(&self, _report: &Report) {}
+
+    /// Returns a simulated object store to use for `s3://` targets.
+    fn objects(&self) -> Option<Arc<dyn Objects>> {
+        None
+    }
 }
 
 /// The stdout and stderr of the process.

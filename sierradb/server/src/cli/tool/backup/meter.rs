@@ -84,6 +84,11 @@ impl<'a> Meter<'a> {
             Report::SpareCatalogUsed(fault) => format!(
                 "warning: {fault}; using its spare copy, which may lack the newest snapshots"
             ),
+            Report::VersionsKept => {
+                "warning: this bucket has versioning enabled, so it keeps erased and pruned content in old versions. Use a \
+                 bucket without versioning, or add a lifecycle rule that expires noncurrent versions"
+                    .to_owned()
+            }
             Report::DirectoriesNotSynced => {
                 "warning: the file system of the target cannot sync directories, so a power loss could lose the newest files. \
                  A later backup fetches such files again, but a server refuses to start on this file system"

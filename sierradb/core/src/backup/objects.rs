@@ -1,0 +1,186 @@
+//! Keeps a mirror in object storage, which has no appends, renames or locks.
+//!
+//! A segment is a list of *pieces*: immutable objects with compressed, consecutive frames. The catalog lists them, so
+//! writing the catalog is the only step that changes the backup. Whatever changes a segment uploads new pieces first,
+//! and deletes the old ones afterwards. A piece fits into memory and into one request, so no event is ever left in a
+//! scratch file or in an unfinished multipart upload, where an erasure could miss it.
+//!
+//! `pieces` defines the names and the list, `commit` reads and writes the catalog, `reader` presents a segment as a
+//! file, and `writer` uploads.
+//!
+//! # Invariants
+//! - Every write of the catalog is conditional. A run begins by raising its epoch, which stops all earlier runs.
+//! - A run lists only the pieces that it has inherited or uploaded. So a piece of an earlier epoch that a successful
+//!   write of the catalog omits is never listed again, and may be deleted.
+//! - A run never deletes a piece of a later run.
+
+mod commit;
+pub(super) mod pieces;
+mod reader;
+mod writer;
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use bytes::Bytes;
+use sierradb_io::{DiskError, DiskErrorKind, DiskOp, Io, Objects, Precondition};
+
+use self::pieces::{Piece, Pieces, SegmentId, folder_of};
+pub(super) use self::writer::PieceWriter;
+use super::error::BackupError;
+use super::files::Listing;
+use super::report::Corruption;
+
+/// Where a backup is stored.
+#[derive(Debug, Clone, Copy)]
+#[non_exhaustive]
+pub enum Location<'a> {
+    /// A directory.
+    Directory(&'a Path),
+    /// A prefix in an object store.
+    Objects {
+        /// The name of the backup in messages.
+        url: &'a Path,
+        /// The objects below the prefix.
+        objects: &'a Arc<dyn Objects>,
+    },
+}
+
+impl<'a> Location<'a> {
+    /// Returns the name of the backup, and its objects unless it is a directory.
+    pub(super) fn open(self, io: &Io) -> (&'a Path, Option<Arc<ObjectMirror>>) {
+        match self {
+            Self::Directory(dir) => (dir, None),
+            Self::Objects { url, objects } => {
+                let (io, objects, (state, uploading)) =
+                    (io.clone(), Arc::clone(objects), Default::default());
+                (
+                    url,
+                    Some(Arc::new(ObjectMirror {
+                        io,
+                        url: url.to_owned(),
+                        objects,
+                        state,
+                        uploading,
+                    })),
+                )
+            }
+        }
+    }
+}
+
+/// The view that one backup run, check or restore has of a mirror in object storage.
+pub(super) struct ObjectMirror {
+    io: Io,
+    url: PathBuf,
+    objects: Arc<dyn Objects>,
+    state: Mutex<MirrorState>,
+    /// Each upload in flight holds a read guard.
+    uploading: Arc<tokio::sync::RwLock<()>>,
+}
+
+#[derive(Default)]
+struct MirrorState {
+    /// The pieces that the next write of the catalog lists.
+    pieces: Pieces,
+    /// The entity tag of the catalog, or `None` if it does not exist.
+    tag: Option<String>,
+    /// Whether this is a backup run that has raised the epoch.
+    is_writing: bool,
+    /// The keys of the pieces that this run has begun to upload.
+    uploaded: BTreeSet<String>,
+    /// The two pieces that were read last, because a read can span a boundary.
+    recent: VecDeque<Arc<reader::Unpacked>>,
+    /// The first corrupt piece that was found in each segment.
+    faults: BTreeMap<SegmentId, Corruption>,
+    /// The cause of the last error that had to be returned as a `DiskError`.
+    failure: Option<BackupError>,
+}
+
+impl ObjectMirror {
+    fn state(&self) -> MutexGuard<'_, MirrorState> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn pieces_of(&self, segment: SegmentId) -> Vec<Piece> {
+        self.state().pieces.segments.get(&segment).cloned().unwrap_or_default()
+    }
+
+    /// Returns the length of a segment in the store, or `None` if the mirror lacks it.
+    pub(super) fn stored_len(&self, segment: SegmentId) -> Option<u64> {
+        self.pieces_of(segment).iter().map(|it| it.stored_len).reduce(u64::saturating_add)
+    }
+
+    pub(super) fn fault(&self, segment: SegmentId) -> Option<Corruption> {
+        self.state().faults.get(&segment).cloned()
+    }
+
+    /// Lists the marks of a bucket, and the segments whose pieces all exist with the right lengths.
+    pub(super) async fn list(&self, bucket_id: u16) -> Result<Listing, DiskError> {
+        let (folder, mut listing) = (folder_of(bucket_id), Listing::default());
+        let found = self
+            .objects
+            .list(&folder, usize::MAX)
+            .await
+            .map_err(|it| self.failed(DiskOp::List, it.into()))?;
+        let found: BTreeMap<_, _> = found.into_iter().collect();
+        found
+            .keys()
+            .filter_map(|key| key.strip_prefix(&folder))
+            .for_each(|name| listing.add_mark(name));
+        for (segment, pieces) in
+            self.state().pieces.segments.range((bucket_id, 0)..=(bucket_id, u64::MAX))
+        {
+            if pieces.iter().all(|it| found.get(&it.key(*segment)) == Some(&it.stored_len)) {
+                listing.lengths.insert(segment.1, pieces::end_of(pieces));
+            }
+        }
+        Ok(listing)
+    }
+
+    /// Reads a small object of a bucket that the catalog does not list.
+    pub(super) async fn get(&self, bucket_id: u16, name: &str) -> Option<Bytes> {
+        Some(self.objects.get(&(folder_of(bucket_id) + name), None).await.ok()??.bytes)
+    }
+
+    /// Writes such an object, or deletes it if `bytes` is `None`.
+    pub(super) async fn set(
+        &self,
+        bucket_id: u16,
+        name: &str,
+        bytes: Option<Bytes>,
+    ) -> Result<(), DiskError> {
+        let key = folder_of(bucket_id) + name;
+        let outcome = match bytes {
+            Some(bytes) => self.objects.put(&key, bytes, Precondition::Any).await.map(drop),
+            None => self.objects.delete(&key).await,
+        };
+        outcome.map_err(|it| self.failed(DiskOp::Write, it.into()))
+    }
+
+    /// Keeps `cause` for [`explain`], and returns an error that no reader mistakes for corruption.
+    fn failed(&self, op: DiskOp, cause: BackupError) -> DiskError {
+        self.state().failure = Some(cause);
+        DiskError {
+            op,
+            path: self.url.clone(),
+            offset: None,
+            kind: DiskErrorKind::Other,
+            errno: None,
+        }
+    }
+
+    fn random(&self) -> u64 {
+        let mut bytes = [0; 8];
+        self.io.entropy().fill_secret(&mut bytes);
+        u64::from_le_bytes(bytes)
+    }
+}
+
+/// Replaces a disk error that stands for a failure of the object store with that failure.
+pub(super) fn explain(objects: Option<&ObjectMirror>, error: BackupError) -> BackupError {
+    let objects =
+        objects.filter(|it| matches!(&error, BackupError::Disk(error) if error.path == it.url));
+    objects.and_then(|it| it.state().failure.take()).unwrap_or(error)
+}

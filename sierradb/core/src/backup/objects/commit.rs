@@ -1,0 +1,212 @@
+//! Reads and writes the catalog of a mirror in object storage, and deletes the pieces that it no longer lists.
+
+use bytes::Bytes;
+use sierradb_io::{Precondition, mutant};
+
+use super::ObjectMirror;
+use super::pieces::{BUCKETS, Pieces, epoch_of};
+use crate::backup::catalog::{Catalog, INVALID, SPARE_NAME};
+use crate::backup::error::BackupError;
+use crate::backup::report::{Corruption, OnReport, Report};
+use crate::base::limits::SPARE_CATALOG_ATTEMPTS;
+use crate::base::lines;
+use crate::directory::data_dir::{CATALOG_NAME, is_foreign};
+
+/// No release reads this format from a directory, so a copy of the objects is refused instead of misread.
+const FORMAT: &str = "3";
+
+/// The object on which a run tests that the store enforces preconditions.
+const TEST_NAME: &str = "write-test";
+
+/// How many objects are examined to decide whether a prefix is empty.
+const SAMPLED_OBJECTS: usize = 16;
+
+/// One copy of the catalog.
+struct StoredCatalog {
+    /// The entity tag, or `None` if the object does not exist.
+    tag: Option<String>,
+    /// The error says why the object is corrupt.
+    catalog: Result<Option<Catalog>, String>,
+    pieces: Option<Pieces>,
+}
+
+impl ObjectMirror {
+    async fn fetch(&self, name: &str) -> Result<StoredCatalog, BackupError> {
+        let Some(object) = self.objects.get(name, None).await? else {
+            return Ok(StoredCatalog { tag: None, catalog: Ok(None), pieces: None });
+        };
+        let fields = lines::decode(&object.bytes).map_err(|it| it.to_string());
+        if let Some(format) =
+            fields.as_ref().ok().and_then(|it| it.get("format")).filter(|it| **it != FORMAT)
+        {
+            return Err(BackupError::Format {
+                dir: self.url.clone(),
+                format: (*format).to_owned(),
+            });
+        }
+        let read = fields.and_then(|it| {
+            Catalog::read(&it).zip(Pieces::read(&it)).ok_or_else(|| INVALID.to_owned())
+        });
+        let (catalog, pieces) =
+            read.map_or_else(|cause| (Err(cause), None), |it| (Ok(Some(it.0)), Some(it.1)));
+        Ok(StoredCatalog { tag: Some(object.tag), catalog, pieces })
+    }
+
+    /// Like [`Catalog::load`]. The mirror then has the pieces of that catalog.
+    pub(in crate::backup) async fn load(&self) -> Result<Option<Catalog>, BackupError> {
+        let main = self.fetch(CATALOG_NAME).await?;
+        let (catalog, pieces) = match main.catalog {
+            Ok(Some(catalog)) => (Some(catalog), main.pieces),
+            unusable => {
+                let spare = self.fetch(SPARE_NAME).await?;
+                (Catalog::from_spare(&self.url, unusable.err(), spare.catalog)?, spare.pieces)
+            }
+        };
+        let mut state = self.state();
+        (state.tag, state.pieces) = (main.tag, pieces.unwrap_or_default());
+        Ok(catalog)
+    }
+
+    pub(in crate::backup) async fn fault_of_spare(
+        &self,
+    ) -> Result<Option<Corruption>, BackupError> {
+        let cause = self.fetch(SPARE_NAME).await?.catalog.err();
+        Ok(cause.map(|cause| Corruption { path: self.url.join(SPARE_NAME), offset: 0, cause }))
+    }
+
+    /// Checks that a backup may be written here, and returns the catalog if there is one.
+    pub(in crate::backup) async fn prepare(
+        &self,
+        on_report: OnReport<'_>,
+    ) -> Result<Option<Catalog>, BackupError> {
+        // The listing comes first, because another first run writes its catalog before any piece.
+        let mut found = self.objects.list("", SAMPLED_OBJECTS).await?;
+        found.retain(|(key, len)| *len > 0 && key != TEST_NAME && !is_foreign(key));
+        let catalog = self.load().await?;
+        if let (None, Some((name, _))) = (&catalog, found.pop()) {
+            return Err(BackupError::NotEmpty { dir: self.url.clone(), name });
+        }
+        let test =
+            |precondition| self.objects.put(TEST_NAME, Bytes::from_static(b"test\n"), precondition);
+        if test(Precondition::Any).await?.is_some_and(|it| it.is_versioned) {
+            on_report(Report::VersionsKept);
+        }
+        for precondition in [Precondition::Absent, Precondition::Matches(format!("\"{:032}\"", 0))]
+        {
+            if test(precondition).await?.is_some() {
+                return Err(BackupError::Unconditional { dir: self.url.clone() });
+            }
+        }
+        Ok(catalog)
+    }
+
+    /// Raises the epoch, and deletes what earlier runs have left behind.
+    pub(in crate::backup) async fn begin(&self, catalog: &Catalog) -> Result<(), BackupError> {
+        let ends = catalog.ends();
+        {
+            let mut state = self.state();
+            (state.is_writing, state.pieces.epoch) = (true, state.pieces.epoch + 1);
+            let last =
+                |bucket_id: u16| ends.get(usize::from(bucket_id)).map(|it| it.last_segment());
+            state
+                .pieces
+                .segments
+                .retain(|(bucket_id, number), _| Some(*number) <= last(*bucket_id));
+        }
+        self.store_and_sweep(catalog).await
+    }
+
+    /// Writes the catalog with the current pieces, unless another run has written it since this one did.
+    pub(in crate::backup) async fn store(&self, catalog: &Catalog) -> Result<(), BackupError> {
+        let mut tag = self.state().tag.clone();
+        if mutant!(self.io, catalog_put_unconditional) {
+            tag = self.fetch(CATALOG_NAME).await?.tag;
+        }
+        let tag =
+            self.replace(CATALOG_NAME, tag, catalog).await?.ok_or_else(|| self.superseded())?;
+        self.state().tag = Some(tag);
+        Ok(())
+    }
+
+    /// Writes both copies of the catalog, and then deletes the unlisted pieces of this run and of earlier ones. No
+    /// [`PieceWriter`](super::PieceWriter) may have unsynced pieces.
+    pub(in crate::backup) async fn store_and_sweep(
+        &self,
+        catalog: &Catalog,
+    ) -> Result<(), BackupError> {
+        if mutant!(self.io, pieces_deleted_before_catalog) {
+            self.sweep().await?;
+        }
+        self.store(catalog).await?;
+        // Each earlier run can still write the spare copy once.
+        for _ in 0..SPARE_CATALOG_ATTEMPTS {
+            let spare = self.fetch(SPARE_NAME).await?;
+            let epoch = self.state().pieces.epoch;
+            if spare.pieces.is_some_and(|it| it.epoch > epoch) && self.is_superseded().await? {
+                break;
+            }
+            if self.replace(SPARE_NAME, spare.tag, catalog).await?.is_some() {
+                return self.sweep().await;
+            }
+        }
+        Err(self.superseded())
+    }
+
+    async fn sweep(&self) -> Result<(), BackupError> {
+        let listed = self.state().pieces.keys();
+        let epoch = self.state().pieces.epoch;
+        for (key, _) in self.objects.list(BUCKETS, usize::MAX).await? {
+            let is_earlier = epoch_of(&key).is_some_and(|it| it < epoch)
+                && !mutant!(self.io, replaced_pieces_kept);
+            if !listed.contains(&key) && (is_earlier || self.state().uploaded.contains(&key)) {
+                self.objects.delete(&key).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Deletes the uploads of a failed run, except those that a catalog lists. No write of the catalog may be in doubt.
+    pub(in crate::backup) async fn withdraw(&self) -> Result<(), BackupError> {
+        drop(self.uploading.write().await);
+        let mut unlisted = std::mem::take(&mut self.state().uploaded);
+        for name in [CATALOG_NAME, SPARE_NAME] {
+            let Some(pieces) = self.fetch(name).await?.pieces else { return Ok(()) };
+            unlisted = &unlisted - &pieces.keys();
+        }
+        for key in unlisted {
+            self.objects.delete(&key).await?;
+        }
+        Ok(())
+    }
+
+    /// Writes a copy of the catalog if it still has `tag`, and returns its new tag.
+    async fn replace(
+        &self,
+        name: &str,
+        tag: Option<String>,
+        catalog: &Catalog,
+    ) -> Result<Option<String>, BackupError> {
+        let pieces = self.state().pieces.text();
+        let bytes = lines::encode(&format!(
+            "{}write = {}\n{pieces}",
+            catalog.text_as(FORMAT),
+            self.random()
+        ));
+        let precondition = tag.map_or(Precondition::Absent, Precondition::Matches);
+        if let Some(revision) = self.objects.put(name, bytes.clone(), precondition).await? {
+            return Ok(Some(revision.tag));
+        }
+        // The write has succeeded after all if only its reply was lost, and its retry was refused.
+        Ok(self.objects.get(name, None).await?.filter(|it| it.bytes == bytes).map(|it| it.tag))
+    }
+
+    /// Returns whether another run has written the catalog since this one read or wrote it.
+    pub(super) async fn is_superseded(&self) -> Result<bool, BackupError> {
+        let tag = self.objects.get(CATALOG_NAME, None).await?.map(|it| it.tag);
+        Ok(tag != self.state().tag)
+    }
+
+    pub(super) fn superseded(&self) -> BackupError {
+        BackupError::Superseded { dir: self.url.clone() }
+    }
+}

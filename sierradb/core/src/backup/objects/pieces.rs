@@ -1,0 +1,111 @@
+//! The keys that a catalog of format 3 has in addition, and the names of the objects that they list.
+//!
+//! | Key | Value |
+//! |---|---|
+//! | `epoch` | the number of the run that wrote the catalog |
+//! | `write` | a random number, so that no two writes have the same content and entity tag |
+//! | `pieces.<bucket>.<segment>` | for each piece in order: epoch, id, bytes of frames, bytes of the object, CRC-32C of the object |
+//!
+//! A piece is the object `buckets/<bucket>/<segment>-<epoch>-<id>.seg`, in the format of a compacted segment.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+
+use crate::backup::catalog::{joined, numbers, value};
+use crate::segment::file::FIRST_FRAME_OFFSET;
+
+/// The folder with the objects of all buckets.
+pub(super) const BUCKETS: &str = "buckets/";
+
+/// A bucket id and a segment number.
+pub(in crate::backup) type SegmentId = (u16, u64);
+
+/// One immutable object with consecutive frames.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Piece {
+    pub(super) epoch: u64,
+    pub(super) id: u64,
+    /// The length of the frames.
+    pub(super) len: u64,
+    pub(super) stored_len: u64,
+    pub(super) checksum: u32,
+}
+
+/// The pieces of all segments, and the epoch of the run that lists them.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(in crate::backup) struct Pieces {
+    pub(super) epoch: u64,
+    pub(super) segments: BTreeMap<SegmentId, Vec<Piece>>,
+}
+
+impl Piece {
+    pub(super) fn key(&self, (bucket_id, number): SegmentId) -> String {
+        format!("{}{number:010}-{}-{:016x}.seg", folder_of(bucket_id), self.epoch, self.id)
+    }
+}
+
+impl Pieces {
+    pub(super) fn keys(&self) -> BTreeSet<String> {
+        self.segments
+            .iter()
+            .flat_map(|(segment, all)| all.iter().map(|it| it.key(*segment)))
+            .collect()
+    }
+
+    pub(in crate::backup) fn text(&self) -> String {
+        let mut text = format!("epoch = {}\n", self.epoch);
+        for ((bucket_id, number), pieces) in &self.segments {
+            let fields = |it: &Piece| [it.epoch, it.id, it.len, it.stored_len, it.checksum.into()];
+            let numbers: Vec<_> = pieces.iter().flat_map(fields).collect();
+            text += &format!("pieces.{bucket_id}.{number} = {}\n", joined(&numbers));
+        }
+        text
+    }
+
+    pub(in crate::backup) fn read(fields: &BTreeMap<&str, &str>) -> Option<Self> {
+        let (size, mut segments) = (value::<u64>(fields, "segment_size_bytes")?, BTreeMap::new());
+        for (key, name) in fields.keys().filter_map(|key| Some((key, key.strip_prefix("pieces.")?)))
+        {
+            let ((bucket_id, number), numbers) = (name.split_once('.')?, numbers(fields, key)?);
+            let (rows, []) = numbers.as_chunks() else { return None };
+            let piece = |&[epoch, id, len, stored_len, checksum]: &[u64; 5]| {
+                (len > 0).then_some(Piece {
+                    epoch,
+                    id,
+                    len,
+                    stored_len,
+                    checksum: checksum.try_into().ok()?,
+                })
+            };
+            let pieces: Vec<_> = rows.iter().map(piece).collect::<Option<_>>()?;
+            (end_of(&pieces) <= size).then_some(())?;
+            segments.insert((bucket_id.parse().ok()?, number.parse().ok()?), pieces);
+        }
+        Some(Self { epoch: value(fields, "epoch").filter(|it| *it < u64::MAX)?, segments })
+    }
+}
+
+pub(super) fn folder_of(bucket_id: u16) -> String {
+    format!("{BUCKETS}{bucket_id:05}/")
+}
+
+/// Returns the epoch in the key of a piece, or `None` for any other key.
+pub(super) fn epoch_of(key: &str) -> Option<u64> {
+    let parts: Vec<_> =
+        key.strip_prefix(BUCKETS)?.strip_suffix(".seg")?.split(['/', '-']).collect();
+    let [bucket_id, number, epoch, id] = *parts else { return None };
+    ([bucket_id, number, id].map(str::len) == [5, 10, 16]).then(|| epoch.parse().ok())?
+}
+
+/// Returns the offset at which a segment with these pieces ends.
+pub(super) fn end_of(pieces: &[Piece]) -> u64 {
+    pieces.iter().fold(FIRST_FRAME_OFFSET, |end, it| end.saturating_add(it.len))
+}
+
+/// Pairs each piece of a segment with the offsets of its frames.
+pub(super) fn placed(pieces: Vec<Piece>) -> impl Iterator<Item = (Range<u64>, Piece)> {
+    pieces.into_iter().scan(FIRST_FRAME_OFFSET, |end, piece| {
+        *end += piece.len;
+        Some((*end - piece.len..*end, piece))
+    })
+}

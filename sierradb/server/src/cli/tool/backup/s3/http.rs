@@ -1,0 +1,192 @@
+//! Sends the requests of `object_store` with hyper, over our sockets and TLS. It follows no redirects.
+
+use std::fmt::{self, Display};
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use http_body_util::{BodyExt, Limited};
+use hyper::client::conn::http1::{self, SendRequest};
+use hyper::header::{CONTENT_LENGTH, HOST};
+use hyper::{Method, Uri};
+use hyper_util::rt::TokioIo;
+use object_store::ClientOptions;
+use object_store::client::{
+    HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpRequestBody,
+    HttpResponse, HttpService,
+};
+use sierradb_io::{Fut, Io, ObjectError, TaskName};
+use sierradb_net::{TlsConnector, TlsFiles};
+
+/// An attempt fails if the server is silent for this long.
+const STALL_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// An upload gets more time, as if it were this slow.
+const SLOWEST_BYTES_PER_SECOND: u64 = 128 << 10;
+
+/// A longer reply fails. An object with the largest possible transaction fits.
+const MAX_REPLY_BYTES: usize = 3 << 30;
+
+/// Where Linux distributions and macOS keep the public CAs.
+const CA_BUNDLES: [&str; 4] = [
+    "/etc/ssl/certs/ca-certificates.crt",
+    "/etc/pki/tls/certs/ca-bundle.crt",
+    "/etc/ssl/ca-bundle.pem",
+    "/etc/ssl/cert.pem",
+];
+
+/// An idle connection, and the URL of its last request.
+type Idle = (Uri, SendRequest<HttpRequestBody>);
+
+/// An HTTP/1.1 client that reuses its connections. It has at most as many per server as requests were in flight.
+#[derive(Clone)]
+pub(super) struct Http {
+    io: Io,
+    ca_bundle: Option<PathBuf>,
+    idle: Arc<Mutex<Vec<Idle>>>,
+}
+
+/// Returns an error after which the request is sent again. The contract of `Objects` allows that for all requests.
+fn transient(cause: impl Display) -> HttpError {
+    HttpError::new(HttpErrorKind::Request, ObjectError(cause.to_string()))
+}
+
+fn permanent(cause: impl Display) -> HttpError {
+    HttpError::new(HttpErrorKind::InvalidRequest, ObjectError(cause.to_string()))
+}
+
+impl Http {
+    pub(super) fn new(io: &Io, ca_bundle: Option<PathBuf>) -> Self {
+        Self { io: io.clone(), ca_bundle, idle: Arc::default() }
+    }
+
+    fn idle(&self) -> MutexGuard<'_, Vec<Idle>> {
+        self.idle.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    async fn send(&self, mut request: HttpRequest) -> Result<HttpResponse, HttpError> {
+        let (uri, len) = (request.uri().clone(), request.body().content_length() as u64);
+        let authority = uri.authority().map_or("", |it| it.as_str());
+        let silent = || transient(format_args!("no reply from {authority}"));
+        let broken = |cause: &dyn Display| {
+            transient(format_args!("the connection to {authority} failed ({cause})"))
+        };
+        request.headers_mut().entry(HOST).or_insert(authority.parse().map_err(permanent)?);
+        if [Method::PUT, Method::POST].contains(request.method()) {
+            request.headers_mut().insert(CONTENT_LENGTH, len.into());
+        }
+        *request.uri_mut() = uri.path_and_query().cloned().map(Uri::from).unwrap_or_default();
+        let mut sender =
+            self.io.timeout(STALL_TIMEOUT, self.connection(&uri)).await.ok_or_else(silent)??;
+        let patience = STALL_TIMEOUT + Duration::from_secs(len / SLOWEST_BYTES_PER_SECOND);
+        let reply =
+            self.io.timeout(patience, sender.send_request(request)).await.ok_or_else(silent)?;
+        let (head, body) = reply.map_err(|it| broken(&it))?.into_parts();
+        let (mut body, mut bytes) = (Limited::new(body, MAX_REPLY_BYTES), Vec::new());
+        while let Some(frame) =
+            self.io.timeout(STALL_TIMEOUT, body.frame()).await.ok_or_else(silent)?
+        {
+            bytes.extend_from_slice(
+                &frame.map_err(|it| broken(&it))?.into_data().unwrap_or_default(),
+            );
+        }
+        if head.status.is_client_error() && error_code(&bytes) == "RequestTimeout" {
+            return Err(broken(&"RequestTimeout"));
+        }
+        self.idle().push((uri, sender));
+        let body = if head.status.is_success() { bytes } else { error_code(&bytes).into() };
+        Ok(HttpResponse::from_parts(head, body.into()))
+    }
+
+    async fn connection(&self, uri: &Uri) -> Result<SendRequest<HttpRequestBody>, HttpError> {
+        let is_same =
+            |it: &mut Idle| (it.0.scheme(), it.0.authority()) == (uri.scheme(), uri.authority());
+        let idle = self.idle().extract_if(.., is_same).next();
+        if let Some((_, mut sender)) = idle
+            && sender.ready().await.is_ok()
+        {
+            return Ok(sender);
+        }
+        let (host, is_plain) = (
+            uri.host().unwrap_or_default().trim_matches(['[', ']']),
+            uri.scheme_str() == Some("http"),
+        );
+        let port = uri.port_u16().unwrap_or(if is_plain { 80 } else { 443 });
+        let mut stream = self.io.net().connect(host, port).await.map_err(transient)?;
+        stream.set_nodelay(true);
+        if !is_plain {
+            stream = self.tls().await?.connect(host, stream).await.map_err(|error| match error
+                .kind()
+            {
+                std::io::ErrorKind::InvalidData => permanent(error),
+                _ => transient(error),
+            })?;
+        }
+        let (sender, connection) =
+            http1::handshake(TokioIo::new(stream)).await.map_err(transient)?;
+        // The errors of a connection reach its requests.
+        let body = Box::pin(async move { drop(connection.await) });
+        self.io.spawner().spawn(TaskName { role: "s3", key: 1 }, body);
+        Ok(sender)
+    }
+
+    async fn tls(&self) -> Result<TlsConnector, HttpError> {
+        let mut failure = String::new();
+        for path in self
+            .ca_bundle
+            .clone()
+            .map_or_else(|| CA_BUNDLES.map(Into::into).to_vec(), |it| vec![it])
+        {
+            match (TlsFiles { authorities: Some(path), ..TlsFiles::default() }).read(&self.io).await
+            {
+                Ok(pems) => return TlsConnector::new(&pems).map_err(permanent),
+                Err(error) => failure = error.to_string(),
+            }
+        }
+        Err(permanent(format_args!("found no CA certificates ({failure})")))
+    }
+}
+
+/// Returns the code in an error reply of S3.
+fn error_code(body: &[u8]) -> &str {
+    let code = str::from_utf8(body)
+        .ok()
+        .and_then(|it| Some(it.split_once("<Code>")?.1.split_once('<')?.0));
+    code.filter(|it| it.len() <= 64 && it.bytes().all(|it| it.is_ascii_alphanumeric()))
+        .unwrap_or("no error code")
+}
+
+impl HttpService for Http {
+    fn call<'a: 'f, 'f>(&'a self, request: HttpRequest) -> Fut<'f, Result<HttpResponse, HttpError>>
+    where
+        Self: 'f,
+    {
+        Box::pin(self.send(request))
+    }
+}
+
+impl HttpConnector for Http {
+    fn connect(&self, _: &ClientOptions) -> object_store::Result<HttpClient> {
+        Ok(HttpClient::new(self.clone()))
+    }
+}
+
+impl fmt::Debug for Http {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Http").finish_non_exhaustive()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_code_of_an_error_reply_is_kept() {
+        assert_eq!(
+            error_code(b"<Error><Code>ExpiredToken</Code><Token-0>secret</Token-0></Error>"),
+            "ExpiredToken"
+        );
+        assert_eq!(error_code(b"<Code>token: secret</Code>"), "no error code");
+    }
+}

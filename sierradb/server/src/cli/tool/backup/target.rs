@@ -1,0 +1,69 @@
+//! Interprets the argument that names a backup: a directory or an `s3://` URL.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use sierradb::backup::{BackupError, Location};
+use sierradb_io::{Io, ObjectError, Objects};
+
+#[cfg(feature = "s3")]
+use super::s3::connect;
+use crate::cli::tool::Console;
+
+/// A backup, with the client for its object store if it is not a directory.
+pub(super) struct Target<'a> {
+    name: &'a Path,
+    objects: Option<Arc<dyn Objects>>,
+}
+
+impl<'a> Target<'a> {
+    pub(super) fn open(
+        io: &Io,
+        name: &'a Path,
+        console: &dyn Console,
+    ) -> Result<Self, BackupError> {
+        let Some((scheme, rest)) = split_url(name) else { return Ok(Self { name, objects: None }) };
+        let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
+        let is_bucket = !bucket.is_empty()
+            && bucket.chars().all(|it| it.is_ascii_alphanumeric() || "-._".contains(it));
+        // The error does not repeat the URL, which may contain a secret.
+        if !scheme.eq_ignore_ascii_case("s3") || !is_bucket || prefix.contains('?') {
+            return Err(invalid(
+                "a backup must be a directory or s3://BUCKET/PREFIX; put the keys into AWS_ACCESS_KEY_ID and \
+                 AWS_SECRET_ACCESS_KEY, and the address of another provider into AWS_ENDPOINT_URL",
+            ));
+        }
+        let objects = console.objects().map_or_else(|| connect(io, bucket, prefix), Ok)?;
+        Ok(Self { name, objects: Some(objects) })
+    }
+
+    pub(super) fn location(&self) -> Location<'_> {
+        match &self.objects {
+            Some(objects) => Location::Objects { url: self.name, objects },
+            None => Location::Directory(self.name),
+        }
+    }
+}
+
+/// Fails if the data directory of a restore is a URL.
+pub(super) fn require_local(dir: &Path) -> Result<(), BackupError> {
+    match split_url(dir) {
+        Some(_) => Err(invalid(
+            "a restore needs a local data directory; name the backup first, and then the directory",
+        )),
+        None => Ok(()),
+    }
+}
+
+fn split_url(name: &Path) -> Option<(&str, &str)> {
+    name.to_str()?.split_once("://").filter(|(scheme, _)| !scheme.contains('/'))
+}
+
+fn invalid(text: &str) -> BackupError {
+    ObjectError(text.to_owned()).into()
+}
+
+#[cfg(not(feature = "s3"))]
+fn connect(_: &Io, _: &str, _: &str) -> Result<Arc<dyn Objects>, ObjectError> {
+    Err(ObjectError("this build does not support S3; rebuild with the `s3` feature".to_owned()))
+}
