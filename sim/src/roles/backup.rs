@@ -6,6 +6,8 @@
 //!
 //! A second task sends `EBACKUP MOMENT` while a client appends to one bucket after the other ([`wire`]).
 
+mod archive;
+mod archive_content;
 mod back_up;
 mod catalog;
 mod check;
@@ -13,8 +15,10 @@ mod console;
 mod corrupt;
 mod embedded;
 mod erasures;
+mod long_history;
 mod machine;
 mod mistakes;
+mod object_store;
 mod operator;
 mod reference;
 mod restore;
@@ -50,6 +54,12 @@ pub(super) const BUGS: &[Mutant] = &[
     server("foreign_names_refused", "a backup refuses a target that contains `.snapshot`", 30),
     server("directory_sync_required", "a backup fails where directories cannot be synced", 100),
     server("staging_directory_ignored", "a server creates an empty database where a restore has just begun", 150),
+    servers(1, "idle_files_stay_open", "a server keeps all its sealed files open", 30),
+    servers(1, "pruned_before_catalog", "a backup drops content while its catalog still lists the snapshots that need it", 60),
+    servers(1, "pruned_to_newest_snapshot", "a backup drops content that its oldest snapshot needs", 60),
+    servers(1, "catalog_put_unconditional", "a backup to S3 overwrites the catalog of a later run", 60),
+    servers(1, "pieces_deleted_before_catalog", "a backup to S3 deletes objects that its catalog still lists", 30),
+    servers(1, "replaced_pieces_kept", "a backup to S3 keeps the objects that an erasure has replaced", 30),
     Mutant { beside: Some(RoleKind::Forget), ..servers(1, "split_leaves_removals_behind", "a restore with more buckets leaves erasures and trims in their old bucket", 60) },
     Mutant { beside: Some(RoleKind::Forget), ..servers(1, "split_keeps_elapsed_in_one_bucket", "a restore with more buckets restarts grace periods in the new buckets", 60) },
     Mutant { beside: Some(RoleKind::Groups), ..servers(1, "split_swaps_group_positions", "a restore with more buckets gives a group the positions of other partitions", 60) },
@@ -87,6 +97,10 @@ pub enum Action {
     Race,
     /// Replaces the running database with a database restored from the backup.
     Refound,
+    /// Backs up with `--keep`, or to object storage.
+    Archive,
+    /// Does the same with a separate server that has a long history.
+    LongHistory,
 }
 
 pub(super) fn draw(draw: &mut Prng, spec: &mut RunSpec) -> Vec<Script<Step>> {
@@ -107,6 +121,13 @@ pub(super) fn draw(draw: &mut Prng, spec: &mut RunSpec) -> Vec<Script<Step>> {
     let draw = &mut Prng::new(xxh3_64_with_seed(b"split", spec.seed));
     let mishap = draw.pick(&Mishap::ALL).copied().filter(|_| draw.chance(1, 2));
     script.extend(seeded(draw, vec![(faults_ms, Action::Split(mishap.unwrap_or_default()))]));
+    let draw = &mut Prng::new(xxh3_64_with_seed(b"archive", spec.seed));
+    let added = match draw.chance(1, 2) {
+        true => (1..=3).map(|nth| (nth * faults_ms / 3, Action::Archive)).collect(),
+        false => vec![(0, Action::LongHistory)],
+    };
+    script.extend(seeded(draw, added));
+    script.sort_by_key(|it| it.at_ms);
     vec![script]
 }
 
@@ -203,6 +224,8 @@ async fn perform(operator: &mut Operator<'_>, action: Action, draw: &mut Prng) -
         Action::Embedded => Box::pin(operator.repair_from_embedded(draw)).await,
         Action::Read => Box::pin(operator.read_frames(draw)).await,
         Action::Refound => Box::pin(operator.refound(draw)).await,
+        Action::Archive => Box::pin(operator.update_archive(draw)).await,
+        Action::LongHistory => long_history::check(operator.seat, draw.next_u64()),
         Action::Race => Ok(()),
     }
 }

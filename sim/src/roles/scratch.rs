@@ -48,7 +48,7 @@ pub(super) fn run_apart<T: Send, F: Future<Output = T>>(
 }
 
 /// The client port of a scratch server.
-const PORT: u16 = 9_090;
+pub(super) const PORT: u16 = 9_090;
 
 /// Loads the configuration of a scratch server, with these further lines of TOML.
 pub(super) fn configure(settings: &str) -> Result<Config, Violation> {

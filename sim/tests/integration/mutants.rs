@@ -13,12 +13,13 @@ use sim::promises::PROMISES;
 use sim::results::Results;
 
 /// The source directories that contain deliberate bugs (`mutant!`) and coverage marks (`site!`).
-const SOURCES: [&str; 5] = [
+const SOURCES: [&str; 6] = [
     "../sierradb/core/src",
     "../sierradb/cluster/src",
     "../sierradb/server/src",
     "../net/src",
     "../io/src/os",
+    "../io/src/sim",
 ];
 
 /// The repository root, relative to this package.

@@ -11,6 +11,7 @@ use sierradb::backup::Report;
 use sierradb_io::{Io, Prng};
 use sierradb_server::tool::run_backup_on;
 
+use super::archive::{Access, Archive};
 use super::catalog::{Catalog, MAIN, MAX_SNAPSHOTS, SPARE, Snapshot, segments};
 use super::console::{Capture, Output, describes, split_time};
 use super::corrupt::add_foreign_entries;
@@ -79,6 +80,42 @@ impl Operator<'_> {
             seat.host.power_loss(); // the next run must cope with whatever this removes
         }
         Ok(output.is_success() && is_same_era)
+    }
+
+    /// Updates the archive of the main servers, compares it with the model, and sometimes restores it.
+    pub(super) async fn update_archive(&mut self, draw: &mut Prng) -> Checked {
+        let (seat, start, world) = (self.seat, Start::now(self.seat), &self.seat.stage.world);
+        let kept = self.archive.take().filter(|(era, _)| *era == start.era);
+        let mut archive = kept.map_or_else(|| Archive::new(&seat.host, draw), |it| it.1);
+        let access = Access {
+            boot: &|host| seat.boot(host),
+            server: self.backup_args(&self.mirror, draw).server,
+            patience_ms: (!start.was_calm).then_some(PATIENCE_MS),
+            excuses: &|output| {
+                start.era != seat.stage.era() || start.explains_failure(seat, output)
+            },
+        };
+        let floors = snapshot::floors(world);
+        let content = archive.back_up(&access, draw.chance(1, 3), draw).await?;
+        if let Some(content) = content.filter(|_| start.era == seat.stage.era()) {
+            seat.stage.count("archives");
+            world.advance()?;
+            snapshot::check_floors(
+                &Vec::from_iter(content.catalog.logs.iter().map(|it| it.events)),
+                &floors,
+            )?;
+            content
+                .logs
+                .iter()
+                .flatten()
+                .filter(|it| !it.is_note)
+                .try_for_each(|it| snapshot::pin(world, &it.event))?;
+            if draw.chance(1, 3) {
+                archive.restore(&access, draw).await?;
+            }
+        }
+        self.archive = Some((start.era, archive));
+        Ok(())
     }
 
     /// Takes the final backup, which must succeed because the faults have ended.

@@ -1,12 +1,12 @@
 //! Captures the output of a tool, and checks its progress reports and warnings.
 
 use std::io::Write;
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use indicatif::{HumanBytes, HumanCount, HumanDuration};
 use sierradb::backup::{Progress, Report};
-use sierradb_io::{Io, Mono};
+use sierradb_io::{Io, Mono, Objects};
 use sierradb_server::tool::{Console, parse_time};
 
 use super::catalog::{Catalog, MAIN, Snapshot};
@@ -39,6 +39,8 @@ pub(super) struct Capture {
     io: Io,
     began: Mono,
     mirror: View,
+    /// The store behind `s3://` targets.
+    pub(super) objects: Option<Arc<dyn Objects>>,
     out: Printed,
     err: Printed,
     reports: Mutex<Vec<Observed>>,
@@ -48,7 +50,7 @@ impl Capture {
     pub(super) fn new(io: &Io, mirror: &View) -> Self {
         let (began, mirror) = (io.clock().now(), mirror.durable());
         let (out, err, reports) = Default::default();
-        Self { io: io.clone(), began, mirror, out, err, reports }
+        Self { io: io.clone(), began, mirror, objects: None, out, err, reports }
     }
 
     pub(super) fn finish(self, code: Option<u8>) -> Output {
@@ -64,6 +66,10 @@ impl Console for Capture {
 
     fn err(&self) -> Box<dyn Write + '_> {
         Box::new(&self.err)
+    }
+
+    fn objects(&self) -> Option<Arc<dyn Objects>> {
+        self.objects.clone()
     }
 
     fn observe(&self, report: &Report) {
@@ -190,6 +196,7 @@ fn warning(report: &Report) -> String {
             format!("{} were fetched without their content", path.display())
         }
         Report::SnapshotsRemoved { snapshots } => format!("removed {snapshots} snapshots"),
+        Report::VersionsKept => "has versioning enabled".to_owned(),
         Report::SpareCatalogUsed(_) => "using its spare copy".to_owned(),
         Report::DirectoriesNotSynced => "cannot sync directories".to_owned(),
         _ => String::new(),

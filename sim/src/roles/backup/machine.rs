@@ -74,7 +74,7 @@ impl Mishap {
         Self::NoDirectorySync,
     ];
 
-    fn arm(self, host: &SimHost, operations: u64, draw: &mut Prng) {
+    pub(super) fn arm(self, host: &SimHost, operations: u64, draw: &mut Prng) {
         let nth = match draw.below(4) {
             0 => draw.between(1, 24),
             1 => operations.saturating_sub(draw.below(24)).max(1),

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use sierradb_io::Prng;
 use sierradb_server::tool::{BackupArgs, RestoreArgs, ServerArgs};
 
+use super::archive::Archive;
 use super::catalog::{Catalog, Catalogs};
 use super::console::Output;
 use super::corrupt::Change;
@@ -31,6 +32,8 @@ pub(super) struct Operator<'a> {
     /// The number of disk operations in the last complete backup and in the last complete restore.
     pub(super) operations: (u64, u64),
     directories: u64,
+    /// The archive of the main servers, and the era that it belongs to.
+    pub(super) archive: Option<(usize, Archive)>,
 }
 
 /// The result of comparing a backup directory with a known-good copy of the logs.
@@ -127,6 +130,7 @@ impl<'a> Operator<'a> {
             restored_ids: BTreeSet::new(),
             operations: (80, 200),
             directories: 0,
+            archive: None,
         }
     }
 

@@ -1,0 +1,321 @@
+//! Runs the tools on an *archive*: a backup that is pruned with `--keep`, or lies in object storage, or both.
+//!
+//! Its files cannot be predicted byte by byte, so [`super::archive_content`] checks its events after every run.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use futures_util::future::join;
+use sierradb::backup::Report;
+use sierradb_io::sim::{SimConfig, SimHost};
+use sierradb_io::{Io, Prng};
+use sierradb_server::tool::{BackupArgs, RestoreArgs, ServerArgs, run_backup_on, run_restore_on};
+
+use super::archive_content::Content;
+use super::catalog::{MAIN, SPARE, Snapshot, segments};
+use super::console::{Capture, Output, split_time};
+use super::machine::Mishap;
+use super::object_store::{OUTAGE, ObjectStore};
+use super::reference::HEADER_LEN;
+use crate::history::Seen;
+use crate::roles::files::View;
+use crate::roles::{narrow, pick};
+use crate::violation::{Checked, Violation, require};
+use crate::workload::stage::{sleep_ms, within_ms};
+
+const SUPERSEDED: &str = "another backup run is writing";
+
+/// A tool that runs longer than this is considered hung.
+const LIMIT_MS: u64 = 100_000;
+
+/// How a tool reaches the database.
+pub(super) struct Access<'a> {
+    /// Starts a process on the given machine.
+    pub(super) boot: &'a dyn Fn(&SimHost) -> Io,
+    pub(super) server: ServerArgs,
+    /// The time after which the operator kills a backup.
+    pub(super) patience_ms: Option<u64>,
+    /// Returns whether a fault of the database explains a failure.
+    pub(super) excuses: &'a dyn Fn(&Output) -> bool,
+}
+
+/// An archive, and the machine on which its tools run.
+pub(super) struct Archive {
+    /// The backup, or the unpacked copy of the objects.
+    pub(super) dir: View,
+    pub(super) store: Option<ObjectStore>,
+    /// The events of the durable snapshots as they were last seen, by partition and sequence.
+    pub(super) known: BTreeMap<(u16, u64), Seen>,
+    /// Whether a repair may have brought back content that was pruned.
+    pub(super) was_repaired: bool,
+    snapshots: Vec<Snapshot>,
+    operations: u64,
+}
+
+impl Archive {
+    pub(super) fn new(like: &SimHost, draw: &mut Prng) -> Self {
+        let least_knobs = pick(draw, &[&[][..], &["backup.save_ms", "backup.reread_bytes"]]);
+        let config = SimConfig {
+            host: 204,
+            least_knobs,
+            mutants: like.config().mutants.clone(),
+            ..SimConfig::default()
+        };
+        let dir = View::new(&SimHost::new(draw.next_u64(), config), "/archive");
+        let store = draw.chance(3, 5).then(ObjectStore::default);
+        if let Some(mut stored) = store.as_ref().map(ObjectStore::stored) {
+            (stored.seed, stored.is_versioned) = (draw.next_u64(), draw.chance(1, 4));
+        }
+        Self {
+            dir,
+            store,
+            known: BTreeMap::new(),
+            was_repaired: false,
+            snapshots: Vec::new(),
+            operations: 100,
+        }
+    }
+
+    fn target(&self) -> PathBuf {
+        if self.store.is_some() { "s3://bucket/archive".into() } else { self.dir.dir.clone() }
+    }
+
+    fn args(&self, access: &Access<'_>, keep_ms: Option<u64>) -> BackupArgs {
+        let (keep, server) = (keep_ms.map(Duration::from_millis), access.server.clone());
+        BackupArgs { target: self.target(), rate: 0, keep, check: false, server }
+    }
+
+    async fn run(
+        &self,
+        io: &Io,
+        limit_ms: u64,
+        tool: impl AsyncFnOnce(&Capture) -> std::io::Result<u8>,
+    ) -> Output {
+        let mut capture = Capture::new(io, &View::new(&self.dir.host, "/none"));
+        capture.objects = self.store.as_ref().map(|it| it.connect(io));
+        let code = within_ms(limit_ms, Box::pin(self.dir.host.until_crash(tool(&capture)))).await;
+        capture.finish(code.flatten().and_then(Result::ok))
+    }
+
+    async fn run_backup(&self, io: &Io, args: &BackupArgs, limit_ms: u64) -> Output {
+        self.run(io, limit_ms, async |console| run_backup_on(io, args, console).await).await
+    }
+
+    /// Ends all processes and faults, and discards what is not durable.
+    fn shut_down(&self) -> Checked {
+        let host = &self.dir.host;
+        host.power_loss();
+        host.drop_tasks();
+        host.heal();
+        self.store.iter().for_each(|it| it.stored().requests_left = None);
+        let breach =
+            self.store.as_ref().and_then(|it| it.stored().breach.take()).or(host.panics().pop());
+        require(breach.is_none(), "backup", "archive/broken", || breach.unwrap_or_default())
+    }
+
+    /// Runs a backup, with a fault or a second run beside it if `is_troubled`. Returns the content after a success.
+    pub(super) async fn back_up(
+        &mut self,
+        access: &Access<'_>,
+        is_troubled: bool,
+        draw: &mut Prng,
+    ) -> Result<Option<Content>, Violation> {
+        let (host, keep_ms) = (
+            self.dir.host.clone(),
+            pick(draw, &[None, Some(0), Some(3_000), Some(6_000), Some(6_000)]),
+        );
+        let (io, args) = ((access.boot)(&host), self.args(access, keep_ms));
+        let (began_ms, completions) = (io.clock().wall().0, host.completions());
+        let (mut patience_ms, mut rival_ms) = (access.patience_ms, None);
+        match (&self.store, draw.below(4)) {
+            _ if !is_troubled => {}
+            (None, _) => {
+                pick(draw, &[Mishap::PowerLoss, Mishap::Kill, Mishap::DiskError, Mishap::FullDisk])
+                    .arm(&host, self.operations, draw)
+            }
+            (Some(store), 0) => store.stored().requests_left = Some(draw.below(80)),
+            (Some(_), 1) => patience_ms = Some(draw.below(400)),
+            (Some(_), _) => rival_ms = Some(draw.below(200)),
+        }
+        let limit_ms = patience_ms.unwrap_or(LIMIT_MS);
+        let rival = async {
+            sleep_ms(rival_ms?).await;
+            Some(self.run_backup(&io, &args, limit_ms).await)
+        };
+        let (first, rival) = join(self.run_backup(&io, &args, limit_ms), rival).await;
+        self.shut_down()?;
+        let (outputs, before) =
+            (Vec::from_iter(rival.into_iter().chain([first])), self.snapshots.clone());
+        let is_superseded = |it: &Output| it.failed_with(3, SUPERSEDED);
+        for output in &outputs {
+            let is_expected = output.is_success()
+                || (output.code.is_none() && patience_ms.is_some())
+                || (is_troubled && (self.store.is_none() || output.failed_with(3, OUTAGE)))
+                || (is_superseded(output) && !outputs.iter().all(is_superseded))
+                || (access.excuses)(output);
+            output.require(is_expected, "archive/failed", || "success".to_owned())?;
+        }
+        let Some(content) = self.check_content()? else {
+            let is_new = before.is_empty() && !outputs.iter().any(Output::is_success);
+            return require(is_new, "backup", "archive/lost", || "no snapshot is left".to_owned())
+                .map(|()| None);
+        };
+        self.snapshots.clone_from(&content.catalog.snapshots);
+        let is_recent =
+            |it: &Snapshot, now_ms: u64| keep_ms.is_none_or(|keep| it.time_ms + keep >= now_ms);
+        let Some(output) = outputs.iter().find(|it| it.is_success()) else { return Ok(None) };
+        let newest_ms = self.snapshots.last().map_or(0, |it| it.time_ms);
+        let now_ms =
+            output.out.split_once("snapshot ").and_then(|it| split_time(it.1)).map_or(0, |it| it.0);
+        let is_right =
+            before.iter().all(|it| self.snapshots.contains(it) || !is_recent(it, newest_ms))
+                && (outputs.len() > 1
+                    || self
+                        .snapshots
+                        .iter()
+                        .rev()
+                        .skip(1)
+                        .all(|it| is_recent(it, now_ms.min(began_ms))));
+        output.require(is_right, "archive/snapshots", || {
+            format!("{keep_ms:?} ms of {before:?}, not {:?}", self.snapshots)
+        })?;
+        let is_versioned = self.store.as_ref().is_some_and(|it| it.stored().is_versioned);
+        output.require(
+            output.has_report(|it| *it == Report::VersionsKept) == is_versioned,
+            "warning",
+            || format!("versions: {is_versioned}"),
+        )?;
+        output.check_stderr()?;
+        if outputs.iter().all(|it| it.is_success() || is_superseded(it)) {
+            self.check_finished(&content, keep_ms.is_some())?;
+        }
+        self.operations = host.completions() - completions;
+        Ok(Some(content))
+    }
+
+    /// Restores a random snapshot, sometimes while a backup runs, and compares its events with the archive's.
+    pub(super) async fn restore(&mut self, access: &Access<'_>, draw: &mut Prng) -> Checked {
+        let Some(before) = self.check_content()? else { return Ok(()) };
+        let until = draw.pick(&before.catalog.snapshots).map(|it| it.time_ms);
+        let restored = View::new(&self.dir.host, format!("/restored/{}", self.dir.host.boots()));
+        let args = RestoreArgs {
+            target: self.target(),
+            dir: restored.dir.clone(),
+            until,
+            accept_hole: false,
+            buckets: None,
+        };
+        let (io, delay_ms) =
+            ((access.boot)(&self.dir.host), draw.chance(1, 2).then(|| draw.below(100)));
+        let beside = self.args(access, pick(draw, &[None, Some(0)]));
+        let backup = async {
+            delay_ms?;
+            Some(self.run_backup(&io, &beside, access.patience_ms.unwrap_or(LIMIT_MS)).await)
+        };
+        let restore = async |console: &Capture| {
+            sleep_ms(delay_ms.unwrap_or(0)).await;
+            run_restore_on(&io, &args, console).await
+        };
+        let (output, _) = join(self.run(&io, LIMIT_MS, restore), backup).await;
+        self.shut_down()?;
+        let after =
+            self.check_content()?.ok_or_else(|| output.violation("archive/lost", "a snapshot"))?;
+        self.snapshots.clone_from(&after.catalog.snapshots);
+        let mut candidates = before
+            .catalog
+            .snapshots
+            .iter()
+            .chain(&self.snapshots)
+            .filter(|it| Some(it.time_ms) == until);
+        let count = |bucket| restored.events(bucket).count() as u64;
+        let counts: Vec<_> = (0..).zip(&after.logs).map(|(bucket, _)| count(bucket)).collect();
+        if let Some(snapshot) = candidates.find(|it| output.is_success() && it.events == counts) {
+            after.check_restored(&before, snapshot, &restored)?;
+        } else {
+            let is_pruned = self.snapshots.iter().all(|it| Some(it.time_ms) > until)
+                && ["has removed this snapshot", "no snapshot at or before"]
+                    .iter()
+                    .any(|it| output.failed_with(3, it));
+            output.require(is_pruned, "archive/not-restored", || {
+                format!("the snapshot at {until:?}, not {counts:?}")
+            })?;
+        }
+        restored.remove_files();
+        Ok(())
+    }
+
+    /// Corrupts one file or object after a successful backup. A check must name it, and the next backup repair it.
+    pub(super) async fn corrupt(
+        &mut self,
+        access: &Access<'_>,
+        content: &Content,
+        draw: &mut Prng,
+    ) -> Checked {
+        let name = match self.store.as_ref().map(ObjectStore::stored) {
+            Some(mut stored) => {
+                let keys: Vec<_> = stored
+                    .listed(MAIN)
+                    .into_values()
+                    .flatten()
+                    .chain([MAIN, SPARE].map(str::to_owned))
+                    .collect();
+                let key = pick(draw, &keys);
+                let mut bytes = stored.objects.remove(&key).unwrap_or_default().to_vec();
+                let at = narrow(draw.below(bytes.len() as u64));
+                match draw.below(3) {
+                    0 => bytes.truncate(at),
+                    kind => bytes
+                        .iter_mut()
+                        .skip(if kind == 1 { at } else { 9 })
+                        .take(1)
+                        .for_each(|it| *it ^= 4),
+                }
+                match key != SPARE && draw.chance(1, 4) {
+                    true => _ = stored.lost.insert(key.clone()),
+                    false => _ = stored.objects.insert(key.clone(), bytes.into()),
+                }
+                self.target().join(key)
+            }
+            None => {
+                let path = self
+                    .dir
+                    .segment_path(pick(draw, &Vec::from_iter(segments(&content.catalog.logs))));
+                self.dir.host.flip_bit(&path, HEADER_LEN + 20, 1);
+                self.dir.host.flip_bit(path.with_file_name("pruning"), 30, 1);
+                path
+            }
+        };
+        let (io, check) =
+            ((access.boot)(&self.dir.host), BackupArgs { check: true, ..self.args(access, None) });
+        let output = self.run_backup(&io, &check, LIMIT_MS).await;
+        let is_named =
+            output.code == Some(2) && output.out.contains(&format!("corrupt: {}", name.display()));
+        output.require(is_named, "archive/unnoticed", || format!("{name:?}"))?;
+        (self.known, self.was_repaired) = (BTreeMap::new(), true);
+        Box::pin(self.back_up(access, false, draw)).await?;
+        let output = self.run_backup(&(access.boot)(&self.dir.host), &check, LIMIT_MS).await;
+        output.require(output.is_success(), "archive/not-repaired", || {
+            format!("a repair of {name:?}")
+        })?;
+        self.shut_down()
+    }
+
+    /// Checks that a first backup refuses a prefix with other objects, and a store that ignores preconditions.
+    pub(super) async fn check_refusals(&self, access: &Access<'_>) -> Checked {
+        let Some(store) = &self.store else { return Ok(()) };
+        store.stored().objects.insert("photo.jpg".to_owned(), "photo".into());
+        for (ignores, text) in [(false, "is not empty"), (true, "ignores If-Match")] {
+            store.stored().ignores_preconditions = ignores;
+            let output = self
+                .run_backup(&(access.boot)(&self.dir.host), &self.args(access, None), LIMIT_MS)
+                .await;
+            let has_catalog = std::mem::take(&mut store.stored().objects).contains_key(MAIN);
+            output.require(output.failed_with(3, text) && !has_catalog, "not-refused", || {
+                text.to_owned()
+            })?;
+        }
+        store.stored().ignores_preconditions = false;
+        self.shut_down()
+    }
+}

@@ -1,0 +1,191 @@
+//! Checks the events of an [`Archive`].
+//!
+//! An event may lose its content only if it is erased, or if its trim is final in the oldest snapshot of both catalogs.
+//! After a complete run it must have lost it, except for expired content of up to a tenth of a segment's stored size.
+
+use std::collections::BTreeMap;
+
+use super::archive::Archive;
+use super::catalog::{Catalog, MAIN, SPARE, Snapshot};
+use crate::history::Seen;
+use crate::oracle::erased;
+use crate::oracle::removals::{EventState, Removals};
+use crate::reader::LogReader;
+use crate::roles::files::View;
+use crate::roles::narrow;
+use crate::violation::{Checked, Violation, require};
+
+/// An event or a note in an archive.
+pub(super) struct Archived {
+    pub(super) event: Seen,
+    pub(super) is_note: bool,
+    segment: u64,
+}
+
+/// What an archive holds up to its newest snapshot.
+pub(super) struct Content {
+    pub(super) catalog: Catalog,
+    pub(super) logs: Vec<Vec<Archived>>,
+}
+
+impl Content {
+    fn read(dir: &View, catalog: Catalog) -> Result<Self, Violation> {
+        let mut logs = Vec::new();
+        for (bucket, end) in (0..).zip(&catalog.logs) {
+            let (files, mut reader, mut log) =
+                (dir.bucket(bucket), LogReader::new(bucket), Vec::new());
+            while (log.len() as u64) < end.events {
+                let frame = reader.next_frame(&files).map_err(|cause| {
+                    let detail = format!(
+                        "bucket {bucket} ends in segment {} before {end:?}: {cause:?}",
+                        reader.segment()
+                    );
+                    Violation::new("backup", "archive/incomplete", detail)
+                })?;
+                let (is_note, segment) = (frame.is_note, frame.segment);
+                log.extend(frame.events.into_iter().map(|event| Archived {
+                    event,
+                    is_note,
+                    segment,
+                }));
+            }
+            logs.push(log);
+        }
+        Ok(Self { catalog, logs })
+    }
+
+    fn events(&self) -> impl Iterator<Item = &Seen> {
+        self.logs.iter().flatten().map(|it| &it.event)
+    }
+
+    /// Returns a function that gives the state of an event in `snapshot`.
+    fn states(
+        &self,
+        snapshot: Option<&Snapshot>,
+    ) -> Result<impl Fn(&Seen) -> EventState, Violation> {
+        let mut removals = Removals::new(u16::try_from(self.logs.len()).unwrap_or(1));
+        for ((bucket, log), count) in
+            (0..).zip(&self.logs).zip(snapshot.iter().flat_map(|it| &it.events))
+        {
+            let mut notes = log
+                .iter()
+                .take(narrow(*count))
+                .filter(|it| it.is_note && it.event.stream == "removals");
+            notes.try_for_each(|it| removals.add(bucket, &it.event))?;
+        }
+        Ok(move |event: &Seen| removals.state(event.position(), u64::MAX))
+    }
+
+    /// Checks that each pair is an earlier and a later copy of an event, and that `snapshot` has lost no content.
+    fn check_copies<'a>(
+        &self,
+        snapshot: Option<&Snapshot>,
+        mut pairs: impl Iterator<Item = (&'a Seen, &'a Seen)>,
+    ) -> Checked {
+        let (then, now) = (self.states(snapshot)?, self.states(self.catalog.snapshots.last())?);
+        pairs.try_for_each(|(old, new)| {
+            let is_right = new == old
+                || (new.is_later_copy_of(old) && (then(new).is_final || now(new).is_erased));
+            require(is_right, "backup", "archive/content", || {
+                format!("{snapshot:?} needs event {:?}, which has changed", new.position())
+            })
+        })
+    }
+
+    /// Compares a restore of `snapshot` with the content from before that restore.
+    pub(super) fn check_restored(
+        &self,
+        before: &Self,
+        snapshot: &Snapshot,
+        restored: &View,
+    ) -> Checked {
+        for (bucket, log) in (0..).zip(&before.logs) {
+            let events: Vec<_> = restored.events(bucket).collect();
+            self.check_copies(Some(snapshot), log.iter().map(|it| &it.event).zip(&events))?;
+        }
+        let words = erased::words_in(before.events());
+        erased::require_gone(
+            "restored",
+            &restored.host,
+            erased::files_in(&restored.host, &restored.dir),
+            &words,
+        )
+    }
+}
+
+impl Archive {
+    /// Reads the archive, and checks that its snapshots have lost nothing. Returns `None` if it has no snapshot.
+    pub(super) fn check_content(&mut self) -> Result<Option<Content>, Violation> {
+        self.store.iter().for_each(|it| it.stored().unpack_into(&self.dir));
+        let Some(catalog) = Catalog::read(&self.dir, MAIN).filter(|it| !it.snapshots.is_empty())
+        else {
+            return Ok(None);
+        };
+        let (content, spare) =
+            (Content::read(&self.dir, catalog)?, Catalog::read(&self.dir, SPARE));
+        let oldest = spare
+            .iter()
+            .chain([&content.catalog])
+            .flat_map(|it| &it.snapshots)
+            .min_by_key(|it| it.total());
+        content.check_copies(
+            oldest,
+            content.events().filter_map(|it| Some((self.known.get(&it.position())?, it))),
+        )?;
+        self.known = content.events().map(|it| (it.position(), it.clone())).collect();
+        Ok(Some(content))
+    }
+
+    /// Checks that a complete run has left nothing that must be gone.
+    pub(super) fn check_finished(&self, content: &Content, is_pruned: bool) -> Checked {
+        let (dir, words) = (&self.dir, erased::words_in(content.events()));
+        erased::require_gone("archive", &dir.host, erased::files_in(&dir.host, &dir.dir), &words)?;
+        let mut sizes = BTreeMap::new();
+        if let Some(store) = &self.store {
+            let stored = store.stored();
+            let mut unlisted = stored.objects.clone();
+            for (segment, keys) in stored.listed(MAIN) {
+                sizes.insert(
+                    segment,
+                    keys.iter().filter_map(|it| unlisted.remove(it)).map(|it| it.len()).sum(),
+                );
+            }
+            unlisted
+                .retain(|key, bytes| key.contains(".seg") || erased::find(bytes, &words).is_some());
+            require(unlisted.is_empty(), "backup", "archive/left-over", || {
+                format!("{:?}", unlisted.keys())
+            })?;
+        }
+        let oldest = content.states(content.catalog.snapshots.first())?;
+        for (bucket, log) in (0..).zip(&content.logs).filter(|_| is_pruned) {
+            for events in log.chunk_by(|a, b| a.segment == b.segment).rev().skip(1) {
+                let segment = (bucket, events.first().map_or(0, |it| it.segment));
+                let file_len = || {
+                    Some(
+                        dir.file(dir.segment_path(segment))
+                            .filter(|_| dir.is_compacted(segment))?
+                            .len(),
+                    )
+                };
+                let size = sizes.get(&segment).copied().or_else(file_len);
+                let expired: usize = events
+                    .iter()
+                    .filter(|it| oldest(&it.event).is_final)
+                    .map(|it| it.event.payload.len())
+                    .sum();
+                let is_small = size.is_some_and(|size| 10 * expired <= size || self.was_repaired);
+                require(
+                    is_small && content.catalog.number("format") > 1,
+                    "backup",
+                    "archive/not-pruned",
+                    || {
+                        format!(
+                            "segment {segment:?} has {expired} expired bytes, and a compressed size of {size:?}"
+                        )
+                    },
+                )?;
+            }
+        }
+        Ok(())
+    }
+}
