@@ -11,6 +11,7 @@ mod chart;
 mod cluster;
 mod cluster_peers;
 mod cold;
+mod compression;
 mod conditions;
 mod connection;
 mod cycle;

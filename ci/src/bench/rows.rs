@@ -1,7 +1,7 @@
 //! The benchmark workloads, and SierraDB's performance targets relative to the servers that it is compared with.
 
 use super::request::{APPEND, Question};
-use super::{conditions, groups, replays, umadb};
+use super::{compression, conditions, groups, replays, umadb};
 use std::time::Duration;
 
 /// The default duration of one measurement on one server. `--seconds` overrides it.
@@ -38,6 +38,8 @@ pub(super) enum Group {
     Groups,
     /// Appends, reads by tag and replays, against UmaDB
     Umadb,
+    /// The size and the loads of compressed orders, and appends during compression, against plain segments
+    Compression,
     /// Memory per event and startup time
     Footprint,
 }
@@ -90,6 +92,7 @@ impl Group {
             Self::Conditions => conditions::PAIRS.iter().map(|pair| &pair.row).collect(),
             Self::Replays => replays::PAIRS.iter().map(|pair| &pair.row).collect(),
             Self::Groups => groups::rows(),
+            Self::Compression => compression::rows(),
             Self::Footprint => Vec::new(),
         }
     }

@@ -6,7 +6,8 @@ use super::rounds::Results;
 use super::rows::Group;
 use super::sides::Bench;
 use super::{
-    chart, cluster, cold, conditions, disk, footprint, groups, grown, replays, scale, umadb, warm,
+    chart, cluster, cold, compression, conditions, disk, footprint, groups, grown, replays, scale,
+    umadb, warm,
 };
 use crate::dist;
 use crate::error::Failure;
@@ -55,7 +56,9 @@ fn measure_groups(bench: &Bench<'_>) -> Result<Results, Failure> {
             Group::Footprint if bench.options.only.is_some() => {}
             Group::Footprint => footprint::measure(bench, &mut results)?,
             _ if bench.options.rows(group).is_empty() => {}
-            Group::Conditions | Group::Replays | Group::Groups if has_other_sides => {
+            Group::Conditions | Group::Replays | Group::Groups | Group::Compression
+                if has_other_sides =>
+            {
                 println!(
                     "skipping the group {group:?}, which does not support --beside and --noise"
                 );
@@ -67,6 +70,7 @@ fn measure_groups(bench: &Bench<'_>) -> Result<Results, Failure> {
                 println!("skipping the group {group:?}, which does not support --noise")
             }
             Group::Umadb => umadb::measure(bench, &mut results)?,
+            Group::Compression => compression::measure(bench, &mut results)?,
             Group::Cold => cold::measure(bench, &mut results)?,
             Group::Appends => measure_appends(bench, &mut results)?,
             Group::Reads | Group::Warm | Group::Fields | Group::Cycle | Group::Mixed => {
