@@ -55,6 +55,7 @@ nav:
       - Monitor a server: operate/monitor.md
       - The web console: operate/console.md
       - Backup and restore: operate/backup.md
+      - Back up to S3: operate/s3.md
       - Export and import events: operate/export.md
       - Run a cluster: operate/cluster.md
       - Three zones: operate/zones.md
