@@ -46,7 +46,14 @@ fn stream_erasure_skips_a_corrupt_block_and_reports_the_unreadable_events() {
     // log, and the corrupt erasure record would make all reads fail.
     unit.signal("TERM");
     unit.logs("goodbye");
-    flip_bit(&first_segment(unit.kill()), 4096 + 20);
+    // The first event of the stream is so large that it has the second block to itself. Corrupt that block too.
+    let path = first_segment(unit.kill());
+    let file = std::fs::read(&path).unwrap();
+    let field = |at: usize| u16::from_le_bytes([file[at], file[at + 1]]);
+    let first_block_len = field(usize::from(field(16)) + 12);
+    for offset in [4096 + 20, 4096 + first_block_len + 20] {
+        flip_bit(&path, offset.into());
+    }
     unit.start().logs(READY);
 
     let found = call(&unit, "EERASURE FIND TAG customer:7");
