@@ -97,7 +97,7 @@ sierradb_io::knobs! {
     PRUNE_SAVE_EVENTS: u64 = 4_000_000, least 16;
 
     /// The most bytes of frames in one object of a backup, unless a single read from the server is larger.
-    PIECE_BYTES: usize = 32 << 20, least 32 << 10;
+    PIECE_BYTES: usize = 16 << 20, least 32 << 10;
 
     /// The number of bytes that a compaction processes between two pauses.
     COMPACTION_STEP_BYTES: u64 = 512 << 10, least 16 << 10;
