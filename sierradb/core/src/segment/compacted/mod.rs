@@ -15,6 +15,8 @@ mod offline;
 mod packed;
 mod reader;
 mod table;
+#[cfg(test)]
+mod tests;
 mod writer;
 
 pub(crate) use offline::{Waste, compact_file, compact_within};
