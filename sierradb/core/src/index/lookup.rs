@@ -62,7 +62,7 @@ use crate::cache::fetch::{self, Keep};
 use crate::cache::opened::{OpenedFrame, ReadFrame, is_large};
 use crate::cache::streams::StreamCache;
 use crate::segment::frame::{self, FRAME_HEADER_LEN, FrameError};
-use crate::segment::reader::read_frame;
+use crate::segment::reader::{ReadFailure, read_frame};
 
 /// The segments of one bucket, with their indexes and caches.
 #[derive(Debug)]
@@ -572,6 +572,20 @@ impl SegmentSet {
         self.unreadable(file, offset, cause)
     }
 
+    /// Like [`Self::frame_error`], unless the read failed for lack of file descriptors.
+    pub(crate) fn read_error(
+        &self,
+        file: &DataFile,
+        offset: u64,
+        cause: &dyn ReadFailure,
+    ) -> ReadError {
+        self.shortage_error(cause).unwrap_or_else(|| self.frame_error(file, offset, cause))
+    }
+
+    fn shortage_error(&self, cause: &dyn ReadFailure) -> Option<ReadError> {
+        Some(ReadError::Disk { bucket_id: self.bucket_id, source: cause.shortage()?.clone() })
+    }
+
     /// Returns the error for unreadable data at `offset` of a file, without recording it as log corruption.
     pub(crate) fn unreadable(
         &self,
@@ -584,15 +598,17 @@ impl SegmentSet {
     }
 
     /// Requests a rebuild of a segment's index after a page failed, and returns the read error.
-    pub(crate) fn index_error(&self, file: &DataFile, cause: &dyn std::error::Error) -> ReadError {
-        self.repairs.want(file.number);
-        self.unreadable(file, 0, cause)
+    pub(crate) fn index_error(&self, file: &DataFile, cause: &IndexError) -> ReadError {
+        self.shortage_error(cause).unwrap_or_else(|| {
+            self.repairs.want(file.number);
+            self.unreadable(file, 0, cause)
+        })
     }
 
     /// Records a read error in a merged index file. Unless the error may be transient, the file is marked as failed,
     /// and lookups use the per-segment indexes until it is rebuilt.
     pub(crate) fn run_failed(&self, run: &Run, error: &IndexError) {
-        if run.fail_for(error) {
+        if error.shortage().is_none() && run.fail_for(error) {
             let error = error as &dyn std::error::Error;
             tracing::warn!(bucket = self.bucket_id, segments = %run.span, error, "failed to read a merged index; using the segment indexes until it is rebuilt. No events are affected");
             self.sources_changed.notify_waiters();

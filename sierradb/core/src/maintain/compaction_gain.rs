@@ -113,7 +113,7 @@ impl Trial<'_> {
         let (file, offset) =
             frame_of(segments, partition, sequence).await?.ok_or("an event is in no index")?;
         let frame = read_frame(file.raw.as_ref(), offset).await;
-        Ok(frame.map_err(|error| segments.frame_error(&file, offset, &error))?)
+        Ok(frame.map_err(|error| segments.read_error(&file, offset, &error))?)
     }
 }
 

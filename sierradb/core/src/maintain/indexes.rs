@@ -20,6 +20,7 @@ use crate::cache::block_cache::BlockCache;
 use crate::index::file::page::Keys;
 use crate::index::file::pages::IndexError;
 use crate::index::lookup::sources::Index;
+use crate::segment::reader::ReadFailure;
 
 /// The shared state of the task that maintains the indexes of sealed segments in all buckets.
 #[derive(Debug)]
@@ -189,6 +190,7 @@ impl Indexes {
 pub(super) fn report(bucket: &Bucket, index: &Index, error: &IndexError) {
     match index {
         Index::Run(run) => bucket.segment_set.run_failed(run, error),
+        Index::Segment(_) if error.shortage().is_some() => {}
         Index::Segment(segment) => {
             bucket.segment_set.repairs.want(segment.file.number);
             bucket.maintain_wake.notify_one();

@@ -264,7 +264,7 @@ impl Round<'_> {
                 Ok(frame) => frame,
                 Err(error) => {
                     self.failure
-                        .get_or_insert(segment_set.frame_error(&file, offset, &error).into());
+                        .get_or_insert(segment_set.read_error(&file, offset, &error).into());
                     continue;
                 }
             };
@@ -340,7 +340,9 @@ impl Round<'_> {
             bucket.poison(&error.to_string());
             space.stop();
         }
-        if let Err(OverwriteError::Compacted(CompactError::Block { offset, source })) = &outcome {
+        if let Err(OverwriteError::Compacted(CompactError::Block { offset, source })) = &outcome
+            && !source.lacks_handles()
+        {
             bucket.segment_set.note_damage(file.number, *offset, &source.to_string());
         }
         Ok(outcome?)

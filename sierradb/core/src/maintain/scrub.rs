@@ -16,7 +16,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use sierradb_io::{Io, Mono, Shutdown, mutant, site};
+use sierradb_io::{DiskError, Io, Mono, Shutdown, mutant, site};
 use tokio::sync::Notify;
 
 use super::indexes::report;
@@ -36,7 +36,7 @@ use crate::index::lookup::sources::Index;
 use crate::index::lookup::{DataFile, SealedSegment};
 use crate::segment::around::Unreadable;
 use crate::segment::file::ActiveSegment;
-use crate::segment::reader::{FrameReader, ScanError, read_segment_header};
+use crate::segment::reader::{FrameReader, ReadFailure, ScanError, read_segment_header};
 
 /// The name of the file in the data directory that stores the scrub's progress.
 const SCRUB_NAME: &str = "scrub";
@@ -200,8 +200,11 @@ impl Scrub {
             state.next
         };
         if let Some(target) = self.target(next) {
-            if !mutant!(self.io, scrub_reads_nothing) {
-                self.read(&target).await;
+            if !mutant!(self.io, scrub_reads_nothing)
+                && let Err(error) = self.read(&target).await
+            {
+                tracing::warn!(%error, "failed to scrub a segment; retrying. No events are affected, but raise the limit on open files");
+                return;
             }
             next = self.behind(&target);
         }
@@ -249,9 +252,11 @@ impl Scrub {
         })
     }
 
-    async fn read(&self, target: &Target) {
+    /// Verifies a segment and its indexes, and reports their corruption. Fails for lack of file descriptors.
+    async fn read(&self, target: &Target) -> Result<(), DiskError> {
         let Target { bucket, file, sealed, .. } = target;
-        if let Err(Finding { offset, cause }) = self.read_frames(target).await {
+        if let Err(Finding { offset, cause, shortage }) = self.read_frames(target).await {
+            shortage.map_or(Ok(()), Err)?;
             self.io.mark(site!("scrub.damage_found"));
             bucket.segment_set.damages.remind(file.number, offset);
             bucket.segment_set.note_damage(file.number, offset, &cause);
@@ -264,6 +269,7 @@ impl Scrub {
             && let Err(error) =
                 self.read_pages(sealed.index.footer().pages, |it| sealed.index.check_page(it)).await
         {
+            error.shortage().cloned().map_or(Ok(()), Err)?;
             report(bucket, &Index::Segment(Arc::clone(sealed)), &error);
         }
         if let Some(compacted) = file.view.compacted()
@@ -279,6 +285,7 @@ impl Scrub {
         if sealed.is_some() {
             self.read_secondary(bucket, file.number).await;
         }
+        Ok(())
     }
 
     /// Verifies the secondary index file of segment `number`, and each merged secondary index whose range ends at that
@@ -315,10 +322,11 @@ impl Scrub {
     /// Verifies frames up to the first corrupt one. Only a repair or `verify` looks for intact frames after it.
     async fn read_frames(&self, target: &Target) -> Result<(), Finding> {
         let file = &target.file.raw;
-        let header = read_segment_header(file.as_ref()).await.map_err(|it| Finding::at(0, it))?;
+        let header =
+            read_segment_header(file.as_ref()).await.map_err(|it| Finding::of_read(0, &it))?;
         let reader = FrameReader::open(Arc::clone(file), ActiveSegment::new(header)).await;
         let mut reader =
-            reader.map_err(|it| Finding::at(0, it))?.where_unreadable(Unreadable::IsDamage);
+            reader.map_err(|it| Finding::of_read(0, &it))?.where_unreadable(Unreadable::IsDamage);
         let mut paid = 0;
         loop {
             let offset = reader.segment().end().end_offset;
@@ -335,7 +343,7 @@ impl Scrub {
                 Ok(Some(_)) => {}
                 Ok(None) => return Err(Finding::at(offset, "unexpected end of file")),
                 Err(ScanError::Bad(bad)) => return Err(Finding::at(offset, bad.told())),
-                Err(ScanError::Disk(error)) => return Err(Finding::at(offset, error)),
+                Err(ScanError::Disk(error)) => return Err(Finding::of_read(offset, &error)),
             }
         }
     }
@@ -390,11 +398,17 @@ impl Position {
 struct Finding {
     offset: u64,
     cause: String,
+    /// Set if the segment could not be opened for lack of file descriptors, so it may be intact.
+    shortage: Option<DiskError>,
 }
 
 impl Finding {
     fn at(offset: u64, cause: impl ToString) -> Self {
-        Self { offset, cause: cause.to_string() }
+        Self { offset, cause: cause.to_string(), shortage: None }
+    }
+
+    fn of_read(offset: u64, error: &dyn ReadFailure) -> Self {
+        Self { shortage: error.shortage().cloned(), ..Self::at(offset, error) }
     }
 }
 

@@ -136,7 +136,7 @@ impl ReplicaLog {
         let mut spans = Vec::new();
         for (file, sealed) in &files {
             let header = read_segment_header(file.raw.as_ref()).await;
-            let header = header.map_err(|error| segment_set.frame_error(file, 0, &error))?;
+            let header = header.map_err(|error| segment_set.read_error(file, 0, &error))?;
             spans.push(Span { header, file: file.raw.clone(), sealed: sealed.clone() });
         }
         match terms(&spans, start.last).await.map_err(disk)? {

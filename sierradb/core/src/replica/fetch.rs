@@ -96,7 +96,7 @@ impl ReplicaLog {
             cause => segment_set.frame_error(file, offset, &cause),
         })?;
         let header = crate::segment::reader::read_segment_header(file.raw.as_ref()).await;
-        let header = header.map_err(|error| segment_set.frame_error(file, 0, &error))?;
+        let header = header.map_err(|error| segment_set.read_error(file, 0, &error))?;
         let before = LogEnd {
             next_index: first.header.index,
             last_term: first.header.term,

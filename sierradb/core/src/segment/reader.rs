@@ -301,5 +301,29 @@ pub(crate) enum ReadHeaderError {
     Header(#[from] SegmentHeaderError),
 }
 
+/// An error from reading a sealed file, which may have to be opened first.
+pub(crate) trait ReadFailure: std::error::Error {
+    /// Returns the cause if the process was out of file descriptors, which is no sign of corruption.
+    fn shortage(&self) -> Option<&DiskError>;
+}
+
+impl ReadFailure for DiskError {
+    fn shortage(&self) -> Option<&DiskError> {
+        self.lacks_handles().then_some(self)
+    }
+}
+
+impl ReadFailure for ReadFrameError {
+    fn shortage(&self) -> Option<&DiskError> {
+        if let Self::Disk(error) = self { error.shortage() } else { None }
+    }
+}
+
+impl ReadFailure for ReadHeaderError {
+    fn shortage(&self) -> Option<&DiskError> {
+        if let Self::Disk(error) = self { error.shortage() } else { None }
+    }
+}
+
 #[cfg(test)]
 mod tests;

@@ -1,6 +1,7 @@
 //! Erasure, trimming and compaction in the store of a single node.
 #![expect(clippy::unwrap_used, clippy::indexing_slicing, reason = "a test fails by panicking")]
 
+mod descriptors;
 mod losses;
 mod mirrors;
 mod offline;

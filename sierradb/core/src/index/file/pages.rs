@@ -14,6 +14,7 @@ use super::footer::FooterFault;
 use super::page::{BODY_LEN, Extent, HEADER_LEN, PAGE_LEN, PageFault, PagePlace, Section, entries};
 use crate::cache::block_cache::{BlockCache, BlockKey, Entered, FileId};
 use crate::cache::fetch::{read, try_read};
+use crate::segment::reader::ReadFailure;
 
 /// The page length as `u64`, for computing file offsets.
 const PAGE_STEP: u64 = 4096;
@@ -41,6 +42,12 @@ pub(crate) enum IndexError {
     /// The index file is intact, but was built for a different segment or for different contents of this segment.
     #[error("the index does not match its segment: {field} is {found}, expected {expected}")]
     Mismatch { field: &'static str, expected: u64, found: u64 },
+}
+
+impl ReadFailure for IndexError {
+    fn shortage(&self) -> Option<&DiskError> {
+        if let Self::Disk(error) = self { error.shortage() } else { None }
+    }
 }
 
 impl IndexError {
