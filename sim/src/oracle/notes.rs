@@ -23,6 +23,9 @@ use crate::workload::stage::Stage;
 /// bytes.
 const FIRST_KEY: u128 = 0x6e6f_7465_7300_8000_8000_0000_0000_0000;
 
+/// The number of flags that one database can enable with a note. The two key rules exclude each other.
+const MAX_FLAG_NOTES: u64 = 9;
+
 /// The names of feature flags.
 pub type Flags = BTreeSet<String>;
 
@@ -53,7 +56,7 @@ impl Notes {
                 | b"enabled-users"
                 | b"enabled-redaction"
                 | b"enabled-trim",
-            ) => bucket == 0 && note.version < 8,
+            ) => bucket == 0 && note.version < MAX_FLAG_NOTES,
             (b"users", b"part" | b"replaced" | b"changed") => bucket == 0,
             (b"groups", b"created" | b"updated" | b"deleted") => bucket == 0,
             (b"progress", b"progress") | (b"removals", _) => true,

@@ -148,7 +148,10 @@ pub(super) fn check(
     }
     loss.missing = job.snapshot.total() - loss.next_sequences.iter().sum::<u64>();
     loss.next_sequences.truncate(partitions);
-    loss.flags = needed_flags(notes.iter());
+    // The restore compresses the segments of a compressed snapshot, so it needs that flag even if its note is lost.
+    let compression =
+        reference.notes(&job.snapshot.events).filter(|it| it.name == "enabled-compression");
+    loss.flags = needed_flags(notes.iter().chain(compression));
     Ok(loss)
 }
 

@@ -43,7 +43,9 @@ pub(super) async fn run(
             single = Some(first.directory.clone());
         }
     }
-    if let Some(directory) = single.take_if(|it| has_removals(it)) {
+    // `Case` predicts the effect of each corrupt byte, which it cannot do for a compressed block.
+    let is_compressed = |it: &Directory| it.files.keys().any(|name| it.is_compacted(name));
+    if let Some(directory) = single.take_if(|it| has_removals(it) || is_compressed(it)) {
         removed::drill(bench, &directory).await?;
     }
     if rounds == 0 {

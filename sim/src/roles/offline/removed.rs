@@ -60,7 +60,13 @@ pub(super) fn check_partition(log: &Log, sizes: Sizes, found: &[Seen], stored: &
 /// stay erased.
 pub(super) async fn drill(bench: &mut Bench, original: &Directory) -> Checked {
     let (logs, sizes) = (Log::read_all(original), Sizes::of(original));
-    let Some(log) = logs.iter().find(|it| it.notes().any(|note| note.stream == "removals")) else {
+    let has_removed = |log: &&Log| log.notes().any(|note| note.stream == "removals");
+    let is_compressed = |log: &&Log| {
+        (1..log.last_segment())
+            .any(|it| original.is_compacted(&segment_file(log.bucket, it, "seg")))
+    };
+    let Some(log) = logs.iter().find(has_removed).or_else(|| logs.iter().find(is_compressed))
+    else {
         return Ok(());
     };
     let mut regions = regions::of(original, log);
