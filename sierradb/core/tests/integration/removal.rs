@@ -1,10 +1,13 @@
 //! Erasure, trimming and compaction in the store of a single node.
 #![expect(clippy::unwrap_used, clippy::indexing_slicing, reason = "a test fails by panicking")]
 
+mod compression;
 mod descriptors;
 mod losses;
 mod mirrors;
+mod objects;
 mod offline;
+mod pruning;
 mod world;
 
 use sierradb::backup::LogPlace;

@@ -21,6 +21,7 @@ fn without_descriptors(name: &str, test: impl AsyncFnOnce(&mut World)) {
         world.restart().await;
         world.db.scrub_now();
         world.idle().await;
+        assert!(world.host.open_handles() <= 9, "{} files are open", world.host.open_handles());
         for after in 0..2_500 {
             let (target, fault) = (Target::Path(file(name).into()), OpFault::Errno(EMFILE));
             world.host.inject(Fault::On { op: DiskOp::Open, target, after, fault });

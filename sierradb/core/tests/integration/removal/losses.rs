@@ -23,7 +23,7 @@ const MIRROR: &str = "/mirror";
 const FIRST: &str = "/mirror/buckets/00000/0000000001.seg";
 const SEGMENT_BYTES: u64 = 64 << 10;
 
-fn on_small_disk(seed: u64, test: impl AsyncFnOnce(World)) {
+pub(super) fn on_small_disk(seed: u64, test: impl AsyncFnOnce(World)) {
     let config = SimConfig { capacity_bytes: 16 << 20, ..SimConfig::default() };
     sierradb_io::sim::run_with(seed, config, |host| async move {
         test(World::new(host, seed).await).await;
@@ -31,7 +31,7 @@ fn on_small_disk(seed: u64, test: impl AsyncFnOnce(World)) {
 }
 
 /// Fills the disk until only `bytes` are free.
-async fn leave_free(world: &World, bytes: u64) {
+pub(super) async fn leave_free(world: &World, bytes: u64) {
     let disk = world.io.disk();
     let ballast = disk.open(Path::new("/ballast"), OpenOptions::CREATE_NEW).await.unwrap();
     let free = disk.space(Path::new("/")).await.unwrap().free_bytes;
@@ -43,7 +43,7 @@ fn files_in(world: &World, dir: &str) -> Vec<(PathBuf, u64)> {
     world.host.files().into_iter().filter(|(path, _)| path.starts_with(dir)).collect()
 }
 
-fn size_of(world: &World, dir: &str) -> u64 {
+pub(super) fn size_of(world: &World, dir: &str) -> u64 {
     files_in(world, dir).iter().map(|(_, len)| len).sum()
 }
 
@@ -79,7 +79,7 @@ async fn reopen(world: &mut World) {
 
 /// Appends single-event transactions with random payloads. Every `kept`-th event goes to stream 0, and the rest go to
 /// streams 1 and 2.
-async fn append_singles(world: &mut World, count: u64, payload_len: usize, kept: u64) {
+pub(super) async fn append_singles(world: &mut World, count: u64, payload_len: usize, kept: u64) {
     for _ in 0..count {
         let (sequence, mut payload) = (world.events.len() as u64, vec![0; payload_len]);
         world.prng.fill(&mut payload);
@@ -124,7 +124,7 @@ fn corrupt_note(world: &World, dir: &str, name: &str) {
     assert!(world.host.overwrite(path, offset as u64 + 8, b"rotten"));
 }
 
-async fn repair(world: &mut World) -> RemovalLoss {
+pub(super) async fn repair(world: &mut World) -> RemovalLoss {
     let (loss, removals) = find_hole_effects(&world.io, Path::new(DIR), 0).await.unwrap();
     accept_hole(&world.io, Path::new(DIR), &loss).await.unwrap();
     reopen(world).await;

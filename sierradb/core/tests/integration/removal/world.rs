@@ -1,6 +1,6 @@
 //! A small database, and a model of which of its events are erased or trimmed.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -69,6 +69,19 @@ impl World {
     pub(super) async fn restart(&mut self) {
         self.io = self.host.boot();
         self.db = open(&self.io).await;
+    }
+
+    pub(super) fn copy_files(&self) -> Vec<(Vec<u8>, PathBuf)> {
+        let paths = self.host.files().into_iter().map(|it| it.0).filter(|it| it.starts_with(DIR));
+        paths.map(|it| (self.host.current_image(&it).unwrap(), it)).collect()
+    }
+
+    /// Restarts the database from an earlier copy of its files. The model does not follow.
+    pub(super) async fn roll_back(&mut self, files: &[(Vec<u8>, PathBuf)]) {
+        self.host.power_loss();
+        self.copy_files().into_iter().for_each(|(_, path)| _ = self.host.remove_file(path));
+        files.iter().for_each(|(bytes, path)| self.host.put_file(path, bytes));
+        self.restart().await;
     }
 
     /// Appends transactions of up to three events. Some have tags, and some have payloads of mostly zeros, which are

@@ -1,0 +1,74 @@
+//! Which segments the store and a repair compress.
+
+use std::time::Duration;
+
+use sierradb::Feature;
+
+use super::losses::{append_singles, repair};
+use super::world::{DIR, World, file};
+use super::{simulated, single};
+
+/// Appends events that compress well. About 15 of them fill a segment.
+pub(super) async fn append_text(world: &mut World, count: u64) {
+    for _ in 0..count {
+        world.append(single(world.events.len() as u64, &b"text".repeat(1_000))).await;
+    }
+}
+
+/// Returns for each full segment in `dir` whether it is compacted.
+pub(super) fn compacted(world: &World, dir: &str) -> Vec<bool> {
+    let image =
+        |number: u64| world.host.current_image(format!("{dir}/buckets/00000/{number:010}.seg"));
+    let mut all: Vec<_> = (1..)
+        .map_while(image)
+        .filter(|it| it.starts_with(b"SIERR"))
+        .map(|it| it.starts_with(b"SIERRCMP"))
+        .collect();
+    all.pop();
+    all
+}
+
+pub(super) async fn enable_compression(world: &World) {
+    world.db.require_features(Feature::Compression.into()).await.unwrap();
+    world.db.record_feature(Feature::Compression).await.unwrap();
+}
+
+#[test]
+fn only_old_segments_that_shrink_are_compressed() {
+    simulated(1, async |mut world| {
+        enable_compression(&world).await;
+        world.db.compress_after(Duration::from_secs(10));
+        append_singles(&mut world, 15, 4_000, 1).await;
+        append_text(&mut world, 20).await;
+        for expected in [[false, false], [false, true]] {
+            world.idle().await;
+            assert_eq!(compacted(&world, DIR), expected);
+        }
+        world.check_all().await;
+    });
+}
+
+#[test]
+fn a_repair_compresses_its_segments_only_with_the_feature_flag() {
+    for has_flag in [false, true] {
+        for corrupt in [&[1][..], &[1, 5]] {
+            simulated(1, async |mut world| {
+                if has_flag {
+                    enable_compression(&world).await;
+                }
+                append_text(&mut world, 80).await;
+                world.close_and_verify().await;
+                for number in corrupt {
+                    assert!((0..8).all(|bit| world.host.flip_bit(
+                        file(&format!("{number:010}.seg")),
+                        6_000,
+                        bit
+                    )));
+                }
+                repair(&mut world).await;
+                assert_eq!(compacted(&world, DIR), [has_flag; 5]);
+                world.close_and_verify().await;
+            });
+        }
+    }
+}

@@ -1,0 +1,200 @@
+//! Backups that keep only recent snapshots.
+
+use std::path::Path;
+use std::pin::pin;
+use std::time::Duration;
+
+use futures_util::future::{Either, select};
+use sierradb::Feature;
+use sierradb::backup::{
+    BackupError, BackupOptions, Location, Report, RestoreOptions, back_up_to, check, restore_with,
+};
+use sierradb::removal::Removal;
+use sierradb_io::DiskOp;
+use sierradb_io::sim::{Fault, OpFault, Target};
+use tokio::sync::Notify;
+
+use super::compression::{append_text, compacted, enable_compression};
+use super::losses::{leave_free, on_small_disk, size_of};
+use super::simulated;
+use super::world::World;
+
+const MIRROR: &str = "/mirror";
+const HOUR: Option<Duration> = Some(Duration::from_secs(3_600));
+pub(super) const ONLY_NEWEST: Option<Duration> = Some(Duration::ZERO);
+
+pub(super) async fn run(
+    world: &World,
+    location: Location<'_>,
+    keep: Option<Duration>,
+    bytes_per_second: u64,
+) -> Result<Vec<Report>, BackupError> {
+    let (mut options, mut reports) = (BackupOptions::default(), Vec::new());
+    (options.keep, options.pace.bytes_per_second) = (keep, bytes_per_second);
+    world.io.sleep(Duration::from_millis(2)).await;
+    back_up_to(&world.io, &mut world.db.clone(), location, options, &mut |it| reports.push(it))
+        .await?;
+    Ok(reports)
+}
+
+async fn back_up(world: &World, keep: Option<Duration>) -> Vec<Report> {
+    run(world, Location::Directory(Path::new(MIRROR)), keep, 0).await.unwrap()
+}
+
+/// Cuts the power during a backup that copies a segment every 0.6 s, and saves its progress with the third.
+async fn interrupt(world: &mut World, after_ms: u64) {
+    let slow = run(world, Location::Directory(Path::new(MIRROR)), HOUR, 100_000);
+    assert!(world.io.timeout(Duration::from_millis(after_ms), slow).await.is_none());
+    world.host.power_loss();
+    world.restart().await;
+}
+
+async fn snapshots(world: &World) -> usize {
+    check(&world.io, Path::new(MIRROR), &mut |_| {}).await.unwrap().len()
+}
+
+pub(super) async fn trim_all(world: &mut World) {
+    world.remove(Removal::Trim, |_| true).await;
+    world.pass_grace().await;
+    world.idle().await;
+}
+
+async fn trim_after_backup(world: &mut World) {
+    world.fill(90).await;
+    back_up(world, HOUR).await;
+    trim_all(world).await;
+}
+
+fn pruned_segments(reports: &[Report]) -> usize {
+    reports.iter().filter(|it| matches!(it, Report::Pruning { .. })).count()
+}
+
+#[test]
+fn pruning_reports_its_work_and_the_next_run_repeats_none_of_it() {
+    simulated(1, async |mut world| {
+        trim_after_backup(&mut world).await;
+        let (before, reports) = (size_of(&world, MIRROR), back_up(&world, ONLY_NEWEST).await);
+        assert!(size_of(&world, MIRROR) < before / 2);
+        let removed =
+            reports.iter().position(|it| *it == Report::SnapshotsRemoved { snapshots: 1 }).unwrap();
+        assert!(
+            matches!(reports[removed + 1], Report::Verifying { bytes, total_bytes } if 0 < bytes && bytes < total_bytes)
+        );
+        assert_eq!(pruned_segments(&reports), compacted(&world, MIRROR).len());
+        for has_new_events in [false, true] {
+            if has_new_events {
+                world.fill(1).await;
+                back_up(&world, ONLY_NEWEST).await;
+            }
+            // A run that reads the log again would save its state.
+            let target = Target::Suffix("pruning.tmp".to_owned());
+            world.host.inject(Fault::On {
+                op: DiskOp::Open,
+                target,
+                after: 0,
+                fault: OpFault::Eio,
+            });
+            let reports = back_up(&world, HOUR).await;
+            assert!(
+                !reports.iter().any(|it| matches!(
+                    it,
+                    Report::Pruning { .. } | Report::SnapshotsRemoved { .. }
+                ))
+            );
+            world.host.heal();
+        }
+    });
+}
+
+#[test]
+fn a_full_disk_is_pruned_before_the_copy() {
+    on_small_disk(1, async |mut world| {
+        trim_after_backup(&mut world).await;
+        back_up(&world, None).await;
+        world.fill(40).await;
+        world.idle().await;
+        leave_free(&world, 80 << 10).await;
+        back_up(&world, ONLY_NEWEST).await;
+        assert_eq!(snapshots(&world).await, 1);
+    });
+}
+
+#[test]
+fn segments_are_compressed_during_the_copy_after_both_catalogs_have_format_2() {
+    simulated(1, async |mut world| {
+        append_text(&mut world, 1).await;
+        back_up(&world, None).await;
+        append_text(&mut world, 60).await;
+        interrupt(&mut world, 1_500).await;
+        assert!(
+            world
+                .host
+                .current_image("/mirror/buckets/00000/0000000001.seg")
+                .unwrap()
+                .starts_with(b"SIERRCMP")
+        );
+        let catalogs = world
+            .host
+            .files()
+            .into_iter()
+            .filter(|(path, _)| path.parent() == Some(Path::new(MIRROR)));
+        let is_format_2 =
+            |path| world.host.current_image(path).unwrap().starts_with(b"format = 2\n");
+        assert_eq!(catalogs.filter(|(path, _)| is_format_2(path.clone())).count(), 2);
+    });
+}
+
+#[test]
+fn a_restore_fails_if_its_snapshot_is_pruned_meanwhile() {
+    simulated(1, async |mut world| {
+        trim_after_backup(&mut world).await;
+        let started = Notify::new();
+        let on_report = &mut |_| started.notify_one();
+        let restore = pin!(restore_with(
+            &world.io,
+            Path::new(MIRROR),
+            Path::new("/new"),
+            RestoreOptions::default(),
+            on_report
+        ));
+        let Either::Right((_, restore)) = select(restore, Box::pin(started.notified())).await
+        else {
+            panic!("no progress")
+        };
+        back_up(&world, ONLY_NEWEST).await;
+        assert!(matches!(restore.await, Err(BackupError::Pruned { .. })));
+    });
+}
+
+#[test]
+fn a_discarded_resume_point_leaves_no_flag_for_compression() {
+    simulated(1, async |mut world| {
+        append_text(&mut world, 1).await;
+        back_up(&world, None).await;
+        let saved = world.copy_files();
+        enable_compression(&world).await;
+        append_text(&mut world, 80).await;
+        interrupt(&mut world, 1_500).await;
+        assert!(
+            String::from_utf8(world.host.current_image("/mirror/backup").unwrap())
+                .unwrap()
+                .contains("compression = 1")
+        );
+
+        world.roll_back(&saved).await;
+        append_text(&mut world, 2).await;
+        back_up(&world, None).await;
+        restore_with(
+            &world.io,
+            Path::new(MIRROR),
+            Path::new("/new"),
+            RestoreOptions::default(),
+            &mut |_| {},
+        )
+        .await
+        .unwrap();
+        let manifest =
+            String::from_utf8(world.host.current_image("/new/manifest").unwrap()).unwrap();
+        assert!(!manifest.contains(Feature::Compression.name()), "{manifest}");
+    });
+}
