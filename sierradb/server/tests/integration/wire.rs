@@ -8,6 +8,7 @@ mod bundle;
 #[cfg(feature = "tls")]
 mod certificates;
 mod clock_jump;
+mod compression;
 mod conditions;
 mod connection;
 mod directory;
