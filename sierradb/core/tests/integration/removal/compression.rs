@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use sierradb::Feature;
 
-use super::losses::{append_singles, repair};
+use super::losses::{append_singles, leave_free, on_small_disk, repair};
 use super::world::{DIR, World, file};
 use super::{simulated, single};
 
@@ -51,8 +51,8 @@ fn only_old_segments_that_shrink_are_compressed() {
 #[test]
 fn a_repair_compresses_its_segments_only_with_the_feature_flag() {
     for has_flag in [false, true] {
-        for corrupt in [&[1][..], &[1, 5]] {
-            simulated(1, async |mut world| {
+        for corrupt in [&[1][..], &[1, 5], &[1, 6]] {
+            on_small_disk(1, async |mut world| {
                 if has_flag {
                     enable_compression(&world).await;
                 }
@@ -64,6 +64,9 @@ fn a_repair_compresses_its_segments_only_with_the_feature_flag() {
                         6_000,
                         bit
                     )));
+                }
+                if has_flag {
+                    leave_free(&world, 3 * world.db.segment_size_bytes()).await;
                 }
                 repair(&mut world).await;
                 assert_eq!(compacted(&world, DIR), [has_flag; 5]);

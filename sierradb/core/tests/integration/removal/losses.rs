@@ -12,8 +12,8 @@ use sierradb::repair::{
     LOST_EVENT_NAME, RemovalLoss, accept_hole, find_hole_effects, find_hole_loss, finish_repair,
 };
 use sierradb::{Direction, EventRecord, ReadRange, Transaction};
-use sierradb_io::OpenOptions;
-use sierradb_io::sim::{CrashKind, CrashPoint, SimConfig};
+use sierradb_io::sim::{CrashKind, CrashPoint, Fault, OpFault, SimConfig, Target};
+use sierradb_io::{DiskOp, OpenOptions};
 use uuid::Uuid;
 
 use super::simulated;
@@ -433,4 +433,19 @@ fn a_repair_that_has_deleted_old_segments_resumes_after_a_crash() {
             check_after_lost_block(&world).await;
         });
     }
+}
+
+#[test]
+fn a_repair_that_resumes_after_its_last_rename_keeps_all_segments() {
+    simulated(1, async |mut world| {
+        corrupt_old_block(&mut world).await;
+        let loss = find_hole_loss(&world.io, Path::new(DIR), 0).await.unwrap();
+        let target = Target::Path(file("replacing").into());
+        world.host.inject(Fault::On { op: DiskOp::Remove, target, after: 0, fault: OpFault::Eio });
+        assert!(accept_hole(&world.io, Path::new(DIR), &loss).await.is_err());
+        world.io = world.host.boot();
+        assert!(finish_repair(&world.io, Path::new(DIR), 0).await.unwrap());
+        reopen(&mut world).await;
+        check_after_lost_block(&world).await;
+    });
 }

@@ -28,9 +28,9 @@ struct Snapshot {
 }
 
 /// A backup source that returns a fixed, older snapshot but serves frames from the current database.
-struct ChangedOrigin {
-    db: Database,
-    snapshot: Moment,
+pub(super) struct ChangedOrigin {
+    pub(super) db: Database,
+    pub(super) snapshot: Moment,
 }
 
 impl Origin for ChangedOrigin {
@@ -119,6 +119,8 @@ fn next_backup_applies_an_erasure_to_older_snapshots() {
                 .host
                 .put_file(FIRST.replace(".seg", ".tmp"), &world.host.current_image(FIRST).unwrap());
             let after = back_up(&world).await;
+            let spare = world.host.current_image("/mirror/backup.spare").unwrap();
+            assert!(!String::from_utf8(spare).unwrap().contains("unapplied."));
             assert!(catalog(&world).starts_with("format = 2\n"));
             world.check_all().await;
             check_mirror(&world).await;

@@ -7,19 +7,22 @@ use std::time::Duration;
 use futures_util::future::{Either, select};
 use sierradb::Feature;
 use sierradb::backup::{
-    BackupError, BackupOptions, Location, Report, RestoreOptions, back_up_to, check, restore_with,
+    BackupError, BackupOptions, Location, Origin, Report, RestoreOptions, back_up_to, check,
+    restore_with,
 };
 use sierradb::removal::Removal;
 use sierradb_io::DiskOp;
-use sierradb_io::sim::{Fault, OpFault, Target};
+use sierradb_io::sim::{Fault, OpFault, SimConfig, Target};
 use tokio::sync::Notify;
 
 use super::compression::{append_text, compacted, enable_compression};
 use super::losses::{leave_free, on_small_disk, size_of};
+use super::mirrors::ChangedOrigin;
 use super::simulated;
 use super::world::World;
 
 const MIRROR: &str = "/mirror";
+const STATE: &str = "/mirror/buckets/00000/pruning";
 const HOUR: Option<Duration> = Some(Duration::from_secs(3_600));
 pub(super) const ONLY_NEWEST: Option<Duration> = Some(Duration::ZERO);
 
@@ -83,8 +86,10 @@ fn pruning_reports_its_work_and_the_next_run_repeats_none_of_it() {
         assert_eq!(pruned_segments(&reports), compacted(&world, MIRROR).len());
         for has_new_events in [false, true] {
             if has_new_events {
+                let state = world.host.current_image(STATE);
                 world.fill(1).await;
                 back_up(&world, ONLY_NEWEST).await;
+                assert_ne!(world.host.current_image(STATE), state);
             }
             // A run that reads the log again would save its state.
             let target = Target::Suffix("pruning.tmp".to_owned());
@@ -196,5 +201,61 @@ fn a_discarded_resume_point_leaves_no_flag_for_compression() {
         let manifest =
             String::from_utf8(world.host.current_image("/new/manifest").unwrap()).unwrap();
         assert!(!manifest.contains(Feature::Compression.name()), "{manifest}");
+    });
+}
+
+#[test]
+fn corruption_that_a_compaction_finds_is_repaired_in_the_same_run() {
+    let config = SimConfig { least_knobs: &["backup.reread_bytes"], ..SimConfig::default() };
+    sierradb_io::sim::run_with(1, config, |host| async move {
+        let mut world = World::new(host, 1).await;
+        append_text(&mut world, 47).await;
+        back_up(&world, None).await;
+        assert!(world.host.flip_bit("/mirror/buckets/00000/0000000004.seg", 5_000, 0));
+        world.fill(60).await;
+        trim_all(&mut world).await;
+        back_up(&world, None).await;
+        assert_eq!(snapshots(&world).await, 2);
+    });
+}
+
+#[test]
+fn a_repair_leaves_the_last_segment_plain() {
+    simulated(1, async |mut world| {
+        let path = "/mirror/buckets/00000/0000000001.seg";
+        append_text(&mut world, 10).await;
+        world.remove(Removal::Erase, |_| true).await;
+        assert!(world.is_redacted().await);
+        back_up(&world, None).await;
+        let before = world.host.current_image(path);
+        assert!(world.host.flip_bit(path, 4_100, 0));
+        back_up(&world, None).await;
+        assert!(world.host.current_image(path) == before);
+    });
+}
+
+#[test]
+fn a_snapshot_stays_until_it_is_older_than_the_limit() {
+    simulated(1, async |mut world| {
+        append_text(&mut world, 1).await;
+        back_up(&world, None).await;
+        append_text(&mut world, 1).await;
+        let taken_ms = check(&world.io, Path::new(MIRROR), &mut |_| {}).await.unwrap()[0].time_ms;
+        let mut snapshot = world.db.clone().moment().await.unwrap();
+        snapshot.time_ms = taken_ms + 1_000;
+        world.idle().await;
+        let (mut origin, mut options) =
+            (ChangedOrigin { db: world.db.clone(), snapshot }, BackupOptions::default());
+        options.keep = Some(Duration::from_secs(1));
+        back_up_to(
+            &world.io,
+            &mut origin,
+            Location::Directory(Path::new(MIRROR)),
+            options,
+            &mut |_| {},
+        )
+        .await
+        .unwrap();
+        assert_eq!(snapshots(&world).await, 2);
     });
 }
