@@ -95,6 +95,16 @@ impl CompactedFile {
     /// Returns the blocks that overlap `wanted`. A page of the table that is corrupt in both copies counts as one
     /// block, which fails its checksum.
     pub(crate) async fn blocks(&self, wanted: &Range<u64>) -> Result<Vec<Block>, DiskError> {
+        let Some(place) = self.rows_of(wanted) else { return Ok(Vec::new()) };
+        match read(self.file.as_ref(), &place).await.map(|rows| self.decode_rows(&rows, wanted)) {
+            Ok(Some(blocks)) => Ok(blocks),
+            Err(error) if error.lacks_handles() => Err(error),
+            Ok(None) | Err(_) => self.blocks_from_either_table(wanted).await,
+        }
+    }
+
+    /// Reads each page separately, from the first copy of the table in which it is intact.
+    async fn blocks_from_either_table(&self, wanted: &Range<u64>) -> Result<Vec<Block>, DiskError> {
         let mut blocks = Vec::new();
         'pages: for (nth, page) in self.pages_of(wanted) {
             let mut lost = Ok(page.extent.clone());
@@ -116,10 +126,20 @@ impl CompactedFile {
 
     /// Like [`Self::blocks`], but returns `None` instead of waiting or failing.
     pub(crate) fn try_blocks(&self, wanted: &Range<u64>) -> Option<Vec<Block>> {
+        self.decode_rows(&self.try_stored(&self.rows_of(wanted)?)?, wanted)
+    }
+
+    /// Returns the file range of the first table's pages that overlap `wanted`. They are adjacent.
+    fn rows_of(&self, wanted: &Range<u64>) -> Option<Range<u64>> {
+        let places = self.pages_of(wanted).map(|(nth, it)| it.place(nth, self.head.table_offset));
+        places.reduce(|first, last| first.start..last.end)
+    }
+
+    /// Decodes the bytes at [`Self::rows_of`]. Returns `None` if a page is corrupt.
+    fn decode_rows(&self, mut rows: &[u8], wanted: &Range<u64>) -> Option<Vec<Block>> {
         let mut blocks = Vec::new();
-        for (nth, page) in self.pages_of(wanted) {
-            let rows = self.try_stored(&page.place(nth, self.head.table_offset))?;
-            blocks.extend(page.decode(&rows, wanted)?);
+        for (_, page) in self.pages_of(wanted) {
+            blocks.extend(page.decode(rows.split_off(..page.len as usize)?, wanted)?);
         }
         Some(blocks)
     }

@@ -1,7 +1,7 @@
 //! The summary of a block table that stays in memory.
 //!
 //! Whole tables would take 2 GiB per TiB of log. So a table is divided into pages, and only the extent and the checksum
-//! of each page are kept, which takes 10 MiB per TiB. A read fetches the rows of its page from the file.
+//! of each page are kept, which takes 10 MiB per TiB. A read fetches the rows of its pages from the file.
 
 use std::ops::Range;
 
@@ -15,7 +15,8 @@ pub(super) struct TablePage {
     /// The ranges that the page's blocks cover together.
     pub(super) extent: Block,
     checksum: u32,
-    len: u32,
+    /// The bytes of the rows.
+    pub(super) len: u32,
 }
 
 impl TablePage {

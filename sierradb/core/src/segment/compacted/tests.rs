@@ -1,9 +1,13 @@
 use std::path::Path;
+use std::sync::Arc;
 
+use futures_util::FutureExt;
 use sierradb_io::OpenOptions;
-use sierradb_io::sim::{Fault, SimHost};
+use sierradb_io::sim::{Fault, Knobs, SimHost};
 
 use super::{CompactedFile, expand, pack};
+use crate::cache::fetch::read;
+use crate::cache::testing::MemFile;
 use crate::segment::around::UNREADABLE;
 use crate::segment::file::SEGMENT_HEADER_LEN;
 use crate::segment::testing::TestSegment;
@@ -48,5 +52,21 @@ fn expansion_keeps_the_offsets_for_a_repair_if_both_tables_are_unreadable() {
     sierradb_io::sim::run(1, |host| async move {
         let (frames, expanded) = expand_without_tables(&host, 2).await;
         assert!(expanded == vec![UNREADABLE; frames.len()]);
+    });
+}
+
+#[test]
+fn a_range_takes_two_reads_however_many_pages_of_the_table_it_covers() {
+    Knobs::Least.during(|| {
+        let mut log = TestSegment::first(1 << 20);
+        (0..150).for_each(|_| _ = log.push(&[7; 3_000], 0));
+        let frames = log.bytes.split_off(SEGMENT_HEADER_LEN);
+        let file = Arc::new(MemFile::new(pack(*log.segment.header(), &frames).unwrap()));
+        let opened = CompactedFile::open(file.clone(), Path::new(PATH)).now_or_never().unwrap();
+        let (compacted, before) = (opened.unwrap().unwrap(), file.reads());
+        assert!(compacted.page_ranges().count() > 2);
+        let all = read(compacted.as_ref(), SEGMENT_HEADER_LEN as u64, frames.len());
+        assert!(all.now_or_never().unwrap().unwrap() == frames);
+        assert_eq!(file.reads() - before, 2);
     });
 }
