@@ -54,7 +54,10 @@ const FIXED_MEMBERS: [(u64, &str); 1] =
 
 /// Regression seeds for the full-server simulation (`Lane::Everything`). These failures are kept as seeds because
 /// shrinking them into repro files takes too long.
-const FIXED_SERVERS: [(u64, &str); 14] = [
+const FIXED_SERVERS: [(u64, &str); 17] = [
+    (0x567, "a read of a compacted segment fetched each page of the block table separately"),
+    (0x3f8, "the simulator ended a partition when it restarted a node after a power loss"),
+    (0xa4_d3dc, "an oracle predicted byte offsets of corruption in a compressed segment"),
     (0x451, "recover left a bucket read-only after a shorter copy had replaced its corrupt log"),
     (0x217, "a dry run of a retention rule took two round trips for each page"),
     (0xfd_8d33, "repair overlooked a missing segment before one with an unreadable header"),

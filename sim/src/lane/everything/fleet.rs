@@ -258,6 +258,11 @@ impl Fleet {
         self.parted_until_ms.borrow().get(&(one.min(other), one.max(other))).copied().unwrap_or(0)
     }
 
+    /// Returns whether the link between two machines is cut in both directions.
+    pub(super) fn is_parted(&self, one: usize, other: usize) -> bool {
+        self.parted_since_ms.borrow().contains_key(&(one.min(other), one.max(other)))
+    }
+
     /// Returns whether `machine` has been partitioned from all other machines since before `since_ms`.
     pub fn is_isolated(&self, machine: usize, since_ms: u64) -> bool {
         let parted = self.parted_since_ms.borrow();

@@ -271,7 +271,10 @@ impl Node {
     /// Ends the process of a machine that lost power. Packets that its sockets send while they are dropped are lost.
     fn drop_sockets(&mut self, sim: &mut Sim<'_>, others: &[String]) {
         if std::mem::take(&mut self.hangs) {
-            let others = || others.iter().filter(|other| **other != self.name);
+            // The names of the servers come first. A partition must not end here, because checks rely on it.
+            let is_linked =
+                |peer| peer != self.number && !self.stage.fleet.is_parted(self.number, peer);
+            let others = || others.iter().enumerate().filter(|it| is_linked(it.0)).map(|it| it.1);
             others().for_each(|other| sim.partition_oneway(self.name.as_str(), other.as_str()));
             sim.crash(self.name.as_str());
             others().for_each(|other| sim.repair_oneway(self.name.as_str(), other.as_str()));
