@@ -11,7 +11,8 @@ use super::validity::utc;
 pub(super) const SUPPORTED_KEYS: &str = "Supported keys are ECDSA P-256 and P-384, Ed25519, and RSA with 2048 to 4096 \
      bits; P-521, Ed448, signatures with SHA-1, and ECDSA signatures with SHA-512 are not supported.";
 
-const UNTRUSTED: &str = "the CA file (--cacert, cluster.join_ca_file or tls.client_ca_file)";
+const UNTRUSTED: &str =
+    "the CA file (--cacert, cluster.join_ca_file, tls.client_ca_file, or AWS_CA_BUNDLE for S3)";
 
 /// Returns advice for error messages: an `openssl` command that creates a supported key and certificate for `host`.
 pub(super) fn how_to_make(host: &str) -> String {
