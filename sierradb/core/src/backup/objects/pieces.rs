@@ -109,3 +109,16 @@ pub(super) fn placed(pieces: Vec<Piece>) -> impl Iterator<Item = (Range<u64>, Pi
         Some((*end - piece.len..*end, piece))
     })
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pieces_may_fill_a_segment_but_not_exceed_it() {
+        for (row, is_valid) in [("1 2 61440 9 9", true), ("1 2 61448 9 9", false)] {
+            let fields = [("segment_size_bytes", "65536"), ("epoch", "1"), ("pieces.0.1", row)];
+            assert_eq!(Pieces::read(&fields.into()).is_some(), is_valid, "{row}");
+        }
+    }
+}

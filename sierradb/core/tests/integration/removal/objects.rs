@@ -22,7 +22,11 @@ use super::world::World;
 
 /// An object store in memory.
 #[derive(Debug, Clone, Default)]
-struct Memory(Arc<Mutex<BTreeMap<String, Bytes>>>);
+struct Memory {
+    objects: Arc<Mutex<BTreeMap<String, Bytes>>>,
+    /// Whether the upload of a piece never gets a reply.
+    stalls: bool,
+}
 
 fn tag_of(bytes: &Bytes) -> String {
     xxhash_rust::xxh3::xxh3_64(bytes).to_string()
@@ -51,6 +55,10 @@ impl Objects for Memory {
         bytes: Bytes,
         precondition: Precondition,
     ) -> ObjectFut<'a, Option<Revision>> {
+        if self.stalls && key.ends_with(".seg") {
+            self.all().insert(key.to_owned(), bytes);
+            return Box::pin(std::future::pending());
+        }
         let current = self
             .all()
             .get(key)
@@ -74,7 +82,7 @@ impl Objects for Memory {
 
 impl Memory {
     fn all(&self) -> MutexGuard<'_, BTreeMap<String, Bytes>> {
-        self.0.lock().unwrap()
+        self.objects.lock().unwrap()
     }
 
     fn pieces(&self) -> Vec<String> {
@@ -236,5 +244,16 @@ fn a_segment_above_the_size_limit_of_a_piece_is_split() {
             assert_eq!(store.pieces().len(), 2);
             store.check(&world).await;
         })
+    });
+}
+
+#[test]
+fn at_most_three_uploads_are_in_flight() {
+    simulated(1, async |mut world| {
+        let store = Memory { stalls: true, ..Memory::default() };
+        append_text(&mut world, 100).await;
+        let run = world.io.timeout(Duration::from_secs(5), store.back_up(&world, None));
+        assert!(run.await.is_none());
+        assert_eq!(store.pieces().len(), 3);
     });
 }

@@ -259,3 +259,21 @@ fn a_snapshot_stays_until_it_is_older_than_the_limit() {
         assert_eq!(snapshots(&world).await, 2);
     });
 }
+
+#[test]
+fn a_restore_reports_the_bytes_that_it_has_searched_for_trims() {
+    simulated(1, async |mut world| {
+        world.fill(3).await;
+        trim_all(&mut world).await;
+        back_up(&world, None).await;
+        let (mut reports, options) = (Vec::new(), RestoreOptions::default());
+        restore_with(&world.io, Path::new(MIRROR), Path::new("/new"), options, &mut |it| {
+            reports.push(it)
+        })
+        .await
+        .unwrap();
+        let len = size_of(&world, "/mirror/buckets/00000/0000000001.seg");
+        let last = reports.iter().rfind(|it| matches!(it, Report::Verifying { .. }));
+        assert_eq!(last, Some(&Report::Verifying { bytes: len, total_bytes: len }));
+    });
+}
