@@ -54,7 +54,8 @@ const FIXED_MEMBERS: [(u64, &str); 1] =
 
 /// Regression seeds for the full-server simulation (`Lane::Everything`). These failures are kept as seeds because
 /// shrinking them into repro files takes too long.
-const FIXED_SERVERS: [(u64, &str); 17] = [
+const FIXED_SERVERS: [(u64, &str); 18] = [
+    (0x799, "an oracle corrupted the wrong frame, because a restore had compressed the segment"),
     (0x567, "a read of a compacted segment fetched each page of the block table separately"),
     (0x3f8, "the simulator ended a partition when it restarted a node after a power loss"),
     (0xa4_d3dc, "an oracle predicted byte offsets of corruption in a compressed segment"),

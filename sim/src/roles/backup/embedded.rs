@@ -11,6 +11,7 @@ use sierradb_io::{Io, Prng};
 use super::machine;
 use super::operator::Operator;
 use super::restore::options_of;
+use crate::reader::compacted;
 use crate::roles::files::{decode, encode};
 use crate::violation::{Checked, Violation, require};
 
@@ -56,6 +57,12 @@ impl Operator<'_> {
             let mut manifest = data.file("manifest").and_then(|it| decode(&it)).unwrap_or_default();
             manifest.insert("incarnation".to_owned(), catalog.database.clone());
             data.put("manifest", &encode(&manifest));
+            // The restore may have compressed the segment, but the offset to corrupt is that of a plain frame.
+            if let Some(plain) =
+                data.file(data.segment_path(file)).and_then(|it| compacted::expand(&it))
+            {
+                data.put(data.segment_path(file), &plain);
+            }
             let opened = Database::open_with(io.clone(), &data.dir, options_of(catalog)).await;
             let mut database = opened.map_err(|it| failed(&it))?;
             mirror.host.flip_bit(mirror.segment_path(file), ours, 7);
