@@ -123,6 +123,16 @@ pub trait ClusterLink: Send + Sync {
         Proof::Nothing
     }
 
+    /// Returns the addresses of members of other clusters that this node has recently met.
+    fn foreign_members(&self) -> Vec<String> {
+        Vec::new()
+    }
+
+    /// Returns a seed at which a node outside this cluster has recently answered.
+    fn foreign_seed(&self) -> Option<String> {
+        None
+    }
+
     /// Sets whether this process is still waiting to take over its node id from another process. The connections of a
     /// waiting process do not replace the connections of the current holder of the id.
     fn set_waiting(&self, _is_waiting: bool) {}

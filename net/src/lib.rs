@@ -25,7 +25,8 @@ mod tls;
 pub use budget::{OutputBudget, OutputLease};
 pub use connection::{Connection, Reading, Turn};
 pub use link::{
-    Call, LinkOptions, LinkPort, Links, ProbeError, host_and_port, multiaddr, socket_addr,
+    Call, ForeignNode, LinkOptions, LinkPort, Links, ProbeError, host_and_port, multiaddr,
+    socket_addr,
 };
 #[cfg(feature = "libp2p")]
 pub use link::{Finding, P2pOptions};

@@ -162,6 +162,12 @@ pub const LINK_REFUSED: usize = 64;
 /// time that a member needs to redial ([`LINK_DIAL_TIMEOUT`] plus [`LINK_RETRY_MAX`]), plus a safety margin.
 pub const LINK_CALL_WAIT: Duration = Duration::from_secs(4);
 
+/// How long a node of another cluster is remembered after the last contact. It is redialed several times in that time.
+pub const LINK_FOREIGN_EXPIRY: Duration = Duration::from_secs(15);
+
+/// Maximum number of remembered nodes of other clusters, for seeds and again for other addresses. More are ignored.
+pub const LINK_FOREIGN_NODES: usize = 16;
+
 /// The least time between two warnings about the same problem with links.
 pub const LINK_WARN_AGAIN: Duration = Duration::from_secs(30);
 

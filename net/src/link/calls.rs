@@ -12,6 +12,7 @@ use sierradb_io::{Io, Mono, NodeId};
 use tokio::sync::watch;
 
 use super::address::multiaddr;
+use super::foreign::{Contact, ForeignNode};
 use super::handshake::{ANY_MEMBER, Hello};
 use super::introduction::address_of;
 use super::links::{Links, Shared};
@@ -119,6 +120,7 @@ impl Shared {
         let Some(node) = peer.expects.filter(|_| !peer.is_waiting) else { return };
         let node = Some(node).filter(|node| *node != ANY_MEMBER);
         let from = address_of(ip, peer.listen).unwrap_or_default();
+        self.foreign.record(&self.io, &from, Contact::Other, ForeignNode::of(&self.own, peer));
         if let Some(node) = node
             && self.own.node != Links::UNASSIGNED
             && self.call_warning.is_due(&self.io)

@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use sierradb_io::{NodeId, mutant};
 use tokio::sync::Notify;
 
+use super::foreign::{Contact, ForeignNode};
 use super::introduction::Introduction;
 use super::links::{Maker, Shared};
 use super::wires::NoWire;
@@ -32,13 +33,31 @@ pub(super) enum Patience {
     Endless,
     /// Retry for as long as the address is the last known address of a cluster member.
     Member,
-    /// Retry only a few times, because the address came from mDNS or DNS and will be reported again. If a node answers,
+    /// Retry only a few times, because the address came from mDNS and will be reported again. If a node answers,
     /// a separate task takes over redialing that node.
     Short,
+    /// Like `Short`, for an address to which the DNS name of a seed has resolved.
+    Resolved,
     /// Like `Short`, but failures are not logged, because the address was tried before.
     Again,
     /// Retry until a newer address is learned for the node.
     Introduced,
+}
+
+impl Patience {
+    /// Returns how a foreign node at such an address is recorded. mDNS is expected to find other clusters, and an
+    /// introduced address may be long outdated.
+    pub(super) fn contact(self) -> Option<Contact> {
+        match self {
+            Self::Endless | Self::Resolved => Some(Contact::Seed),
+            Self::Member => Some(Contact::Other),
+            Self::Short | Self::Again | Self::Introduced => None,
+        }
+    }
+
+    fn is_short(self) -> bool {
+        matches!(self, Self::Short | Self::Resolved | Self::Again)
+    }
 }
 
 /// Why an address is no longer dialed.
@@ -81,7 +100,9 @@ impl Shared {
         loop {
             let Some(found) = self.wires.look_up(&name) else { return };
             match found.await {
-                Ok(found) => found.into_iter().for_each(|it| self.keep(it, None, Patience::Short)),
+                Ok(found) => {
+                    found.into_iter().for_each(|it| self.keep(it, None, Patience::Resolved))
+                }
                 Err(cause) if cause == told => {}
                 Err(cause) => {
                     tracing::info!("failed to resolve seed {name}, retrying: {cause}");
@@ -180,7 +201,18 @@ impl Shared {
             let connected = self.io.timeout(LINK_DIAL_TIMEOUT, self.wires.connect(address));
             let ended = match connected.await {
                 Some(Ok(wire)) => self.serve(wire, Maker::Own(address, patience, &mut peer)).await,
-                Some(Err(NoWire::Failed(cause) | NoWire::Handshake(cause))) => Err(cause),
+                Some(Err(NoWire::Failed(cause))) => Err(cause),
+                Some(Err(NoWire::Handshake(cause))) => {
+                    if let Some(contact) = patience.contact() {
+                        self.foreign.record(
+                            &self.io,
+                            address,
+                            contact,
+                            Some(ForeignNode::Unauthenticated),
+                        );
+                    }
+                    Err(cause)
+                }
                 Some(Err(NoWire::Own)) => {
                     peer = Some(self.own.node);
                     Ok(())
@@ -193,7 +225,7 @@ impl Shared {
                     Err("wrong node at this address".to_owned())
                 }
                 (_, Some(met)) if met == self.own.node => return GivenUp::Own,
-                (Patience::Short | Patience::Again, Some(met)) if ended.is_ok() => {
+                (_, Some(met)) if patience.is_short() && ended.is_ok() => {
                     self.note(met, address.to_owned());
                     return GivenUp::Other;
                 }
@@ -209,8 +241,7 @@ impl Shared {
                     }
                     pause = (pause * 2).min(LINK_RETRY_MAX);
                     failures += 1;
-                    let is_short = matches!(patience, Patience::Short | Patience::Again);
-                    if is_short && failures >= LINK_SHORT_PATIENCE {
+                    if patience.is_short() && failures >= LINK_SHORT_PATIENCE {
                         return GivenUp::Other;
                     }
                 }

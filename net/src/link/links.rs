@@ -13,6 +13,7 @@ use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 
 use super::calls::{Calls, Throttle};
 use super::dial::{Known, Patience};
+use super::foreign::{ForeignNode, ForeignNodes};
 use super::frame::Kind;
 use super::handshake::{ANY_MEMBER, Hello, Refused};
 use super::introduction::address_of;
@@ -51,6 +52,7 @@ pub(super) struct Shared {
     pub(super) rival_warning: Throttle,
     pub(super) calls: Calls,
     pub(super) call_warning: Throttle,
+    pub(super) foreign: ForeignNodes,
     /// Notified when a frame arrives or a link goes up or down.
     came: Notify,
     /// Notified when a send queue or the receive queue has room again.
@@ -62,6 +64,14 @@ impl Links {
     /// The node id of a process that has not joined a cluster. Such a process can only [probe](Self::probe) other nodes
     /// and wait for [incoming connections](Self::call) from a cluster.
     pub const UNASSIGNED: NodeId = NodeId(0);
+
+    /// The cluster id of an [unassigned](Self::UNASSIGNED) process that creates a database unless it finds a cluster.
+    pub const FOUNDING: u128 = 1;
+
+    /// Returns the seeds at which a node outside this cluster has recently answered.
+    pub fn foreign_seeds(&self) -> Vec<(String, ForeignNode)> {
+        self.shared.foreign.seeds(&self.shared.io)
+    }
 
     /// Listens for other nodes on plain sockets, and connects to the seeds.
     pub fn over_tcp(io: Io, port: LinkPort, options: LinkOptions) -> Self {
@@ -104,6 +114,7 @@ impl Links {
             rival_warning: Throttle::default(),
             calls: Calls::new(None),
             call_warning: Throttle::default(),
+            foreign: ForeignNodes::default(),
             came: Notify::new(),
             room: Notify::new(),
             stop: Shutdown::new(),
@@ -159,6 +170,14 @@ impl ClusterLink for Links {
 
     fn proof_of(&self, peer: NodeId, epoch: LinkEpoch) -> Proof {
         self.shared.lock().proof_of(peer, epoch)
+    }
+
+    fn foreign_members(&self) -> Vec<String> {
+        self.shared.foreign.members(&self.shared.io)
+    }
+
+    fn foreign_seed(&self) -> Option<String> {
+        self.foreign_seeds().pop().map(|(address, _)| address)
     }
 
     fn set_waiting(&self, is_waiting: bool) {
@@ -262,9 +281,21 @@ impl Shared {
         let own = Hello { is_waiting, ..self.own };
         match maker {
             Maker::Own(address, patience, known) => {
-                let checked = own.check(session::meet(stream).await?);
+                let peer = session::meet(stream).await?;
+                if let Some(contact) = patience.contact() {
+                    self.foreign.record(&self.io, address, contact, ForeignNode::of(&own, &peer));
+                }
+                if own.node == Links::UNASSIGNED {
+                    // Without a greeting, the peer would take this process for a member that runs an older release.
+                    session::greet(stream, own).await?;
+                    return Err("it has answered, but this server is not a member yet".to_owned());
+                }
+                let checked = own.check(peer);
                 if matches!(checked, Err(Refused::Cluster | Refused::Unassigned)) {
-                    let is_seed = matches!(patience, Patience::Endless | Patience::Short);
+                    let is_seed = matches!(
+                        patience,
+                        Patience::Endless | Patience::Short | Patience::Resolved
+                    );
                     let expects = self.lock().member_at(address).or(is_seed.then_some(ANY_MEMBER));
                     session::greet(stream, Hello { expects, ..own }).await?;
                 }

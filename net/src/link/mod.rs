@@ -16,6 +16,7 @@ mod calls;
 mod dial;
 #[cfg(feature = "libp2p")]
 mod finder;
+mod foreign;
 mod frame;
 mod handshake;
 mod introduction;
@@ -35,6 +36,7 @@ pub use address::{host_and_port, multiaddr, socket_addr};
 pub use calls::{Call, ProbeError};
 #[cfg(feature = "libp2p")]
 pub use finder::Finding;
+pub use foreign::ForeignNode;
 pub use links::{LinkOptions, Links};
 #[cfg(feature = "libp2p")]
 pub use p2p::P2pOptions;

@@ -69,6 +69,14 @@ impl<F: Fn(NodeId, Class, Bytes) -> Option<Bytes> + Send + Sync> ClusterLink for
         self.link.proof_of(peer, epoch)
     }
 
+    fn foreign_members(&self) -> Vec<String> {
+        self.link.foreign_members()
+    }
+
+    fn foreign_seed(&self) -> Option<String> {
+        self.link.foreign_seed()
+    }
+
     fn set_waiting(&self, is_waiting: bool) {
         self.link.set_waiting(is_waiting);
     }

@@ -1,7 +1,9 @@
 //! How a data directory that belongs to no cluster becomes a member of one.
 //!
 //! The founders create a cluster once all of them have connected, each with a new directory, and no member of an
-//! earlier cluster has dialed them for a while. A directory that meets an existing cluster which does not list it is a
+//! earlier cluster has dialed them for a while or answers at one of their seeds.
+//!
+//! A directory that meets an existing cluster which does not list it is a
 //! *stand-in*. It waits until an operator lets it replace the directory that had its node id, because an empty
 //! directory may just be an unmounted disk. A stand-in never founds a cluster, even after a restart.
 
@@ -115,7 +117,11 @@ impl Applicant<'_> {
         loop {
             let now = self.io.clock().now();
             let is_complete = self.peers.iter().all(|peer| heard.met.contains_key(peer));
-            if !self.record.is_stand_in && is_complete && now >= earliest {
+            if !self.record.is_stand_in
+                && is_complete
+                && now >= earliest
+                && self.foreign_seed().is_none()
+            {
                 let others = heard.met.iter().map(|(node, (_, it))| (node.0, it.incarnation));
                 let directories = others.chain([(own.0, self.record.incarnation)]).collect();
                 tracing::info!("all {} nodes have met: the cluster begins", heard.met.len() + 1);
@@ -213,6 +219,11 @@ impl Applicant<'_> {
         Ok(None)
     }
 
+    /// Returns a seed that forbids creating a cluster. Clusters with names of their own may share seeds.
+    fn foreign_seed(&self) -> Option<String> {
+        self.link.foreign_seed().filter(|_| self.options.cluster_name.is_empty())
+    }
+
     fn tell_waiting(&self, heard: &Heard, now: Mono) {
         let (node, dir) = (index_of(self.link.local()), self.options.dir.display());
         let missing = self.peers.iter().filter(|peer| !heard.met.contains_key(peer));
@@ -229,9 +240,13 @@ impl Applicant<'_> {
             tracing::warn!(
                 "INCARNATION_CHANGED: data directory {dir} is empty, but an existing cluster expects node {node} to have data. Check that the disk is mounted. This server waits for a member of that cluster and serves no clients. Only to discard all data and create a new cluster, stop all nodes and empty their data directories"
             );
+        } else if let Some(seed) = self.foreign_seed() {
+            tracing::warn!(
+                "WRONG_CLUSTER: cannot create the cluster, because the seed {seed} belongs to another one, or has another cluster.secret or other fixed settings. Correct the settings, or use --join to enter that cluster. To create a separate cluster, remove the seed or set cluster.name"
+            );
         } else if !heard.stand_ins.is_empty() {
             tracing::warn!(
-                "cannot create the cluster: an existing cluster expects nodes {:?} to have other data directories; see the logs of those nodes",
+                "cannot create the cluster: nodes {:?} have met an existing cluster; see the logs of those nodes",
                 heard.stand_ins
             );
         } else if !missing.is_empty() {
@@ -241,8 +256,12 @@ impl Applicant<'_> {
 
     /// Sends a greeting. Failures are ignored, because greetings are repeated.
     fn greet(&self, peer: NodeId) {
-        let greeting = Greeting::new(self.record, self.options).encode();
-        self.link.try_send(peer, Class::Rpc, greeting).unwrap_or_default();
+        let mut greeting = Greeting::new(self.record, self.options);
+        if let Some(extras) = &mut greeting.extras {
+            // The other founders may not have this seed, and must not create the cluster either.
+            extras.is_stand_in |= self.foreign_seed().is_some();
+        }
+        self.link.try_send(peer, Class::Rpc, greeting.encode()).unwrap_or_default();
     }
 }
 

@@ -91,6 +91,11 @@ impl Node {
         self.shared.link.listens()
     }
 
+    /// Returns the cluster addresses of members of other clusters that this node has recently met.
+    pub fn foreign_members(&self) -> Vec<String> {
+        self.shared.link.foreign_members()
+    }
+
     /// Returns the nodes that should hold a bucket according to the target placement, in ascending order.
     pub fn wish(&self, bucket_id: u16) -> Vec<NodeId> {
         self.shared.layout().wish(bucket_id).to_vec()

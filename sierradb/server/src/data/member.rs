@@ -59,7 +59,7 @@ pub(crate) async fn start(
     let is_node = cluster.is_wanted || has_peers;
     if !is_node && !cluster.seeds.is_empty() {
         return Err(StartError::Config {
-            text: "cluster.seeds requires node.count above 1".to_owned(),
+            text: "cluster.seeds requires node.count above 1, unless the data directory belongs to a cluster. If it should, check that its disk is mounted. To replace a lost disk, pass --node-index and --join <client address of a member>".to_owned(),
         });
     }
     let port = match Port::bind(io, config, &cluster).await {

@@ -26,6 +26,7 @@ mod removal;
 pub(crate) mod rot;
 mod rules;
 mod same_id;
+mod second_database;
 mod small_disks;
 mod users;
 mod writers;

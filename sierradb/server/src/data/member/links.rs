@@ -58,16 +58,16 @@ impl Port {
         self.links(options, key, settings.looks_around)
     }
 
-    /// Creates network links for a server that is not a cluster member yet. They have no seed addresses, and use a
-    /// temporary random key.
+    /// Creates network links for a server that is not a cluster member yet. They use a temporary random key.
     pub(super) fn links_of_visitor(
         &self,
         node: NodeId,
         cluster: u128,
+        seeds: &[String],
     ) -> Result<Links, StartError> {
         let mut key = [0; 32];
         self.io.entropy().fill_secret(&mut key);
-        self.links(LinkOptions { node, cluster, seeds: Vec::new() }, key, LooksAround::No)
+        self.links(LinkOptions { node, cluster, seeds: seeds.to_vec() }, key, LooksAround::No)
     }
 
     #[cfg_attr(not(feature = "libp2p"), expect(unused_variables, reason = "sockets prove nothing"))]

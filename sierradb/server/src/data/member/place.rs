@@ -2,16 +2,16 @@
 //! member, or as the founder of a cluster.
 //!
 //! An empty data directory may mean that a member's disk is lost or unmounted, which the command line does not reveal.
-//! The server detects this case in two ways: the node that it asks to join may list a member at this server's address,
-//! or other members may connect to this address expecting that member. A new node index is requested last, after every
-//! step that can fail.
+//! The server detects this case in three ways: the node that it asks to join may list a member at this server's address,
+//! other members may connect to this address expecting that member, or a member may answer at one of its seeds. A new
+//! node index is requested last, after every step that can fail.
 
 use std::time::Duration;
 
 use sierradb::Database;
 use sierradb_cluster::{Belonging, Node, Welcome, new_name};
-use sierradb_io::{Io, NodeId, mutant, site};
-use sierradb_net::{Call, Links, ProbeError};
+use sierradb_io::{Io, Mono, NodeId, mutant, site};
+use sierradb_net::{Call, ForeignNode, Links, ProbeError};
 use uuid::Uuid;
 
 use super::links::Port;
@@ -59,7 +59,8 @@ impl<'a> Seeker<'a> {
             Some(address) => self.join(address).await.map(Some),
             // With `node.count` above 1, the settings identify the cluster and this node contacts the members itself,
             // so it need not wait to be contacted.
-            None if self.cluster.count > 1 || !self.is_empty().await? => Ok(None),
+            None if self.cluster.count > 1 => Ok(None),
+            None if !self.is_empty().await? => self.wait_for_free_seeds().await.map(|()| None),
             None if mutant!(self.io, empty_first_node_serves) => Ok(None),
             None => self.listen().await,
         }
@@ -76,50 +77,133 @@ impl<'a> Seeker<'a> {
         Ok(may_be_expected && Node::require_empty(io, dir).await.is_ok())
     }
 
-    /// Waits for a member of an existing cluster to connect to the cluster port. If a member connects, this server does
-    /// not create a new database in its empty data directory.
+    /// Waits for a member of an existing cluster to connect to the cluster port, or to answer at a seed. If one does,
+    /// this server does not create a new database in its empty data directory.
     async fn listen(&self) -> Result<Option<Welcome>, StartError> {
-        let (dir, wait) = (self.config.dir.display(), self.port.call_wait());
-        let mut is_expected = self.known.is_some_and(|known| known.is_stand_in);
+        let (dir, mut wait) = (self.config.dir.display(), self.port.call_wait());
         tracing::info!(
             target: "sierradb_server::member::place",
             "data directory {dir} is empty; waiting {} s in case an existing cluster expects a member at this address",
             wait.as_secs()
         );
+        let expected = format!(
+            "INCARNATION_CHANGED: data directory {dir} is empty, but a node of an existing cluster expects a member at this address; not serving clients. If the disk is not mounted, stop this server and mount it. If the disk is lost and the other nodes run an older version, restart with --node-index 0 and --join <client address of a member>. To create a new cluster instead, stop the old nodes and empty {dir}"
+        );
+        // Once a cluster is known to exist, this server creates none, even if that cluster stops answering.
+        let mut lasting_reason = self.known.filter(|it| it.is_stand_in).map(|_| expected.clone());
         // A member that connects because this address is in its seed list does not say which node id it expects here.
         // Accept such a connection only if the settings ask for cluster mode, and then assume node 0.
         let is_wanted = |call: &Call| matches!(call, Call::ForMember { node, .. } if node.is_some() || self.cluster.is_wanted);
-        let mut links = self.port.links_of_visitor(Links::UNASSIGNED, 0)?;
+        let (mut links, mut next_warning) = (self.links_of_founder()?, self.io.clock().now());
         loop {
-            let wait = if is_expected { TELL_AGAIN } else { wait };
-            if let Some(call) = self.io.timeout(wait, links.call(is_wanted)).await {
+            // A call comes first, because it can name the node that belongs at this address.
+            let call = self.io.timeout(wait, links.call(is_wanted)).await;
+            let seeds = links.foreign_seeds();
+            let member = seeds.iter().find_map(|(seed, found)| {
+                let ForeignNode::Member(cluster) = *found else { return None };
+                lasting_reason = Some(self.explain_seed(seed, *found));
+                Some(Call::ForMember { cluster, node: None, from: seed.clone() })
+            });
+            if call.is_some() || self.cluster.is_wanted && links.was_called() {
+                lasting_reason.get_or_insert_with(|| expected.clone());
+            }
+            if let Some(call) = call.or(member) {
                 drop(links);
                 if let Some(welcome) = self.answer(call).await? {
                     return Ok(Some(welcome));
                 }
-                links = self.port.links_of_visitor(Links::UNASSIGNED, 0)?;
-            } else if !(is_expected || self.cluster.is_wanted && links.was_called()) {
-                return Ok(None);
+                links = self.links_of_founder()?;
             }
-            is_expected = true;
-            tracing::warn!(
-                target: "sierradb_server::member::place",
-                "INCARNATION_CHANGED: data directory {dir} is empty, but a node of an existing cluster expects a member at this address; not serving clients. If the disk is not mounted, stop this server and mount it. If the disk is lost and the other nodes run an older version, restart with --node-index 0 and --join <client address of a member>. To create a new cluster instead, stop the old nodes and empty {dir}"
-            );
+            let of_seed = || seeds.first().map(|(seed, found)| self.explain_seed(seed, *found));
+            let Some(reason) = lasting_reason.clone().or_else(of_seed) else {
+                self.log_creation();
+                return Ok(None);
+            };
+            self.warn_periodically(&mut next_warning, &reason);
+            wait = wait.max(AGAIN);
         }
     }
 
-    /// Obtains a `Welcome` message from the cluster whose member made the incoming connection `call`. Returns `None` if
-    /// no member sends a greeting in time, or if the node id expected at this address does not belong to a member.
+    /// Waits until no seed belongs to a cluster. A directory with events, such as a restored one, can only create its own.
+    async fn wait_for_free_seeds(&self) -> Result<(), StartError> {
+        if self.cluster.seeds.is_empty() {
+            return Ok(());
+        }
+        let (links, mut next_warning) = (self.links_of_founder()?, self.io.clock().now());
+        self.io.sleep(self.port.call_wait()).await;
+        let mut member = None;
+        while let Some((seed, found)) = member.take().or_else(|| links.foreign_seeds().pop()) {
+            self.warn_periodically(&mut next_warning, &self.explain_seed(&seed, found));
+            // An outage of that cluster must not let this server start.
+            member = matches!(found, ForeignNode::Member(_)).then_some((seed, found));
+            self.io.sleep(AGAIN).await;
+        }
+        Ok(())
+    }
+
+    fn links_of_founder(&self) -> Result<Links, StartError> {
+        self.port.links_of_visitor(Links::UNASSIGNED, Links::FOUNDING, &self.cluster.seeds)
+    }
+
+    /// Says why the node at `seed` keeps this server from creating a cluster, and what to do.
+    fn explain_seed(&self, seed: &str, found: ForeignNode) -> String {
+        let (problem, remedy) = match found {
+            ForeignNode::Member(_) => (
+                "belongs to an existing cluster",
+                "Check that the right disk is mounted. To enter that cluster, restart on an empty directory with --join <client address of a member>, and with --node-index if this server replaces a node",
+            ),
+            ForeignNode::Founder => (
+                "is also about to create a database",
+                "Start only one node with --allow-join, and the others with --join",
+            ),
+            ForeignNode::Unauthenticated => (
+                "answers but fails the handshake",
+                "Check that the seed is a cluster address, and that both nodes have the same cluster.secret",
+            ),
+        };
+        format!(
+            "the seed {seed} {problem}, so this server creates no cluster in {} and serves no clients. {remedy}. To create a separate cluster, restart without that seed",
+            self.config.dir.display()
+        )
+    }
+
+    fn warn_periodically(&self, next: &mut Mono, reason: &str) {
+        let now = self.io.clock().now();
+        if now >= *next {
+            *next = now + TELL_AGAIN;
+            tracing::warn!(target: "sierradb_server::member::place", "{reason}");
+        }
+    }
+
+    fn log_creation(&self) {
+        let advice = match self.cluster.seeds.is_empty() {
+            _ if !self.cluster.is_wanted => return,
+            true => {
+                "To let an empty node find its cluster from a new address, set cluster.seeds to the cluster addresses of the other nodes"
+            }
+            false => "No seed has answered as a member",
+        };
+        tracing::warn!(
+            target: "sierradb_server::member::place",
+            "creating a new cluster in {}. {advice}. If the cluster already exists, stop this server, empty that directory, and restart with --node-index 0 and --join <client address of a member>",
+            self.config.dir.display()
+        );
+    }
+
+    /// Obtains a `Welcome` message from the cluster that `call` names, whose members either connect or are seeds. Returns
+    /// `None` if no member sends a greeting in time, or if the node id expected at this address does not belong to a member.
     async fn answer(&self, call: Call) -> Result<Option<Welcome>, StartError> {
         let Call::ForMember { cluster, node, from } = call else { return Ok(None) };
-        let node = node.unwrap_or(node_of(0));
-        let links = self.port.links_of_visitor(node, cluster)?;
+        let seeds = if node.is_none() { &self.cluster.seeds[..] } else { &[] };
+        let links = self.port.links_of_visitor(node.unwrap_or(node_of(0)), cluster, seeds)?;
         let greeted = Welcome::from_caller(&links, self.incarnation);
         let Some(welcome) = self.io.timeout(self.port.call_wait(), greeted).await.flatten() else {
             return Ok(None);
         };
-        tracing::info!(target: "sierradb_server::member::place", "the node at {from} expects node {} at this address", node.0 - 1);
+        if node.is_none() {
+            self.check_name(welcome.cluster_name()).map_err(|it| not_admitted(&from, it.cause))?;
+        }
+        tracing::info!(target: "sierradb_server::member::place", "waiting to replace node {} in the cluster of {from}", welcome.node().0 - 1);
         Ok(Some(welcome))
     }
 
@@ -132,7 +216,7 @@ impl<'a> Seeker<'a> {
         }
         let host = Host::new(self.io, self.config, address);
         let (mut links, mut told) =
-            (self.port.links_of_visitor(Links::UNASSIGNED, 0)?, String::new());
+            (self.port.links_of_visitor(Links::UNASSIGNED, 0, &[])?, String::new());
         loop {
             let (NotJoined { cause, may_pass }, may_be_called) =
                 match host.preview(self.incarnation).await {
@@ -157,7 +241,7 @@ impl<'a> Seeker<'a> {
                     if let Some(welcome) = self.answer(call).await? {
                         return Ok(welcome);
                     }
-                    links = self.port.links_of_visitor(Links::UNASSIGNED, 0)?;
+                    links = self.port.links_of_visitor(Links::UNASSIGNED, 0, &[])?;
                 }
                 None if may_pass => {}
                 None => return Err(not_admitted(address, cause)),
@@ -234,17 +318,21 @@ impl<'a> Seeker<'a> {
                 None => {}
             }
         }
-        // Compare the cluster names only if `cluster.name` is configured. Otherwise this node adopts the cluster's
-        // name.
+        self.check_name(name.as_deref())?;
+        Ok(self.cluster.index)
+    }
+
+    /// Compares a cluster's name with `cluster.name`, if that is configured. Otherwise this node adopts the name.
+    fn check_name(&self, name: Option<&str>) -> Result<(), NotJoined> {
         let own = &self.cluster.name;
         let is_checked = self.cluster.is_name_chosen && !mutant!(self.io, other_name_joins);
-        if let Some(theirs) = name.as_ref().filter(|it| is_checked && *it != own) {
+        if let Some(theirs) = name.filter(|it| is_checked && *it != own) {
             let cause = format!(
                 "WRONG_CLUSTER: its cluster is named {theirs:?}, but cluster.name is {own:?} here. Correct cluster.name or the address"
             );
             return Err(NotJoined { cause, may_pass: false });
         }
-        Ok(self.cluster.index)
+        Ok(())
     }
 
     fn is_for_own_number(&self, call: &Call) -> bool {

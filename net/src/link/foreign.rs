@@ -1,0 +1,115 @@
+//! Remembers the nodes outside this cluster that this node has recently met.
+//!
+//! Such nodes get no link. But a server must not create a database while one of its seeds has one, and operators need to
+//! know when two clusters reach each other.
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use sierradb_io::{Io, Mono};
+
+use super::handshake::Hello;
+use super::links::Links;
+use crate::limits::{LINK_FOREIGN_EXPIRY, LINK_FOREIGN_NODES};
+
+/// What is known about a node outside this cluster.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ForeignNode {
+    /// The node belongs to the cluster with this id.
+    Member(u128),
+    /// The node is about to create a cluster on its own.
+    Founder,
+    /// The handshake failed, probably because the node has another cluster secret.
+    Unauthenticated,
+}
+
+impl ForeignNode {
+    /// Classifies `peer`. Returns `None` for this process, for a node of its cluster, and for a node that wants to join.
+    pub(super) fn of(own: &Hello, peer: &Hello) -> Option<Self> {
+        match peer.node {
+            Links::UNASSIGNED => {
+                (peer.cluster == Links::FOUNDING && peer.life != own.life).then_some(Self::Founder)
+            }
+            _ => (peer.cluster != own.cluster).then_some(Self::Member(peer.cluster)),
+        }
+    }
+}
+
+/// How this node came into contact with a foreign node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Contact {
+    /// This node dialed it as a seed.
+    Seed,
+    /// It answered at the address of a member, or it dialed this node.
+    Other,
+}
+
+type Entries = BTreeMap<(String, Contact), (ForeignNode, Mono)>;
+
+/// The foreign nodes by address, each with the time of the last contact.
+#[derive(Default)]
+pub(super) struct ForeignNodes(Mutex<Entries>);
+
+impl ForeignNodes {
+    /// Records what was found at `address`. `None` means that the node there is not foreign.
+    pub(super) fn record(
+        &self,
+        io: &Io,
+        address: &str,
+        contact: Contact,
+        node: Option<ForeignNode>,
+    ) {
+        let (mut entries, key) = (self.current(io), (address.to_owned(), contact));
+        let Some(node) = node else { return entries.retain(|(known, _), _| known != address) };
+        let count = entries.keys().filter(|(_, it)| *it == contact).count();
+        if count < LINK_FOREIGN_NODES || entries.contains_key(&key) {
+            entries.insert(key, (node, io.clock().now()));
+        }
+    }
+
+    /// Returns the seeds at which a foreign node has answered.
+    pub(super) fn seeds(&self, io: &Io) -> Vec<(String, ForeignNode)> {
+        let entries = self.current(io);
+        let seeds = entries.iter().filter(|((_, contact), _)| *contact == Contact::Seed);
+        seeds.map(|((address, _), (node, _))| (address.clone(), *node)).collect()
+    }
+
+    /// Returns the addresses of members of other clusters.
+    pub(super) fn members(&self, io: &Io) -> Vec<String> {
+        let entries = self.current(io);
+        let members =
+            entries.iter().filter(|(_, (node, _))| matches!(node, ForeignNode::Member(_)));
+        let mut addresses: Vec<_> = members.map(|((address, _), _)| address.clone()).collect();
+        addresses.dedup();
+        addresses
+    }
+
+    fn current(&self, io: &Io) -> MutexGuard<'_, Entries> {
+        let mut entries = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        entries.retain(|_, (_, met)| io.clock().now().since(*met) < LINK_FOREIGN_EXPIRY);
+        entries
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn foreign_nodes_expire_and_other_contacts_leave_room_for_seeds() {
+        sierradb_io::sim::run(1, |host| async move {
+            let (io, nodes, member) =
+                (host.boot(), ForeignNodes::default(), ForeignNode::Member(7));
+            for number in 0..2 * LINK_FOREIGN_NODES {
+                nodes.record(&io, &number.to_string(), Contact::Other, Some(member));
+            }
+            nodes.record(&io, "0", Contact::Seed, Some(member));
+            assert_eq!(nodes.members(&io).len(), LINK_FOREIGN_NODES);
+            assert_eq!(nodes.seeds(&io), [("0".to_owned(), member)]);
+            nodes.record(&io, "0", Contact::Other, None);
+            assert_eq!(nodes.seeds(&io), []);
+            io.sleep(LINK_FOREIGN_EXPIRY).await;
+            assert!(nodes.members(&io).is_empty());
+        });
+    }
+}
