@@ -149,7 +149,9 @@ pub fn check_manifests(stage: &Stage, is_settled: bool) -> Checked {
         let is_needed = |flag: &String| match flag.as_str() {
             "single-key" => fleet.spec.has_single_key(),
             "brace-keys" => fleet.spec.has_brace_keys(),
-            "order" | "groups" | "redaction" | "trim" if is_new_cluster(&fleet.spec, machine) => {
+            "order" | "groups" | "group-settings" | "redaction" | "trim"
+                if is_new_cluster(&fleet.spec, machine) =>
+            {
                 true
             }
             "groups" | "group-settings" => fleet.spec.has_groups(),

@@ -10,10 +10,10 @@ use sierradb_io::Io;
 
 use crate::base::limits::{FIRST_FEATURES_PAUSE, FIRST_FEATURES_WAIT};
 
-/// The feature flags that a new cluster starts with. Do not add flags newer than release 0.6.0, or nodes of that
-/// release could not join.
-const FIRST_FEATURES: [Feature; 4] =
-    [Feature::Order, Feature::Groups, Feature::Redaction, Feature::Trim];
+/// The feature flags that a new cluster starts with, oldest release first, because the first unsupported flag ends the
+/// attempt. Do not add flags that the previous release lacks, or its nodes could not join.
+const FIRST_FEATURES: [Feature; 5] =
+    [Feature::Order, Feature::Groups, Feature::Redaction, Feature::Trim, Feature::GroupSettings];
 
 /// Enables `FIRST_FEATURES` on all nodes. Each founding node of a new cluster calls this before it serves clients.
 pub(super) async fn enable_first(io: &Io, node: &Node) {

@@ -22,6 +22,7 @@ fn assert_features_work_without_a_node([first, second, mut third]: [Unit; 3]) {
     };
     call(&first, "EWRITE w EVENT s E PAYLOAD p EVENT s E");
     serve(&first, "EGROUP CREATE g FROM 0");
+    serve(&second, "EGROUP UPDATE g PAUSED yes");
     serve(&second, "EALL 0 ORDERED");
     serve(&second, "EERASE STREAM s");
     serve(&first, "ETRIM s BEFORE 1");
