@@ -9,6 +9,9 @@
 //! `fixtures/released-0.6.0` has the same three parts, written by release 0.6.0. It also has tags and write ids, the group
 //! `mailer` with a parked stream, the erased stream `customer-7`, a retention rule, compacted segments and shared users.
 //!
+//! `fixtures/released-0.7.0` has all that too, and compressed segments, the paused group `reminders` with lanes and a delay,
+//! a pruned backup, and zones. `s3` is a backup in object storage, and `onekey` a database with the key rule `single`.
+//!
 //! In each, `events.jsonl` is what that version dumped.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -27,13 +30,14 @@ use crate::process::{Process, TestDir, eventually, run, run_at};
 /// The settings with which release 0.4.0 created its fixtures.
 const SETTINGS: [(&str, &str); 1] = [("SIERRA_SEGMENT_SIZE_BYTES", "131072")];
 
-/// The settings with which releases 0.5.0 and 0.6.0 created their fixtures.
+/// The settings with which the later releases created their fixtures.
 const GROWN_SETTINGS: [(&str, &str); 3] =
     [SETTINGS[0], ("SIERRA_BUCKET_COUNT", "2"), ("SIERRA_PARTITION_COUNT", "8")];
 
 const FIRST_RELEASE: &str = "released-1.0";
 const SECOND_RELEASE: &str = "released-0.5.0";
 const THIRD_RELEASE: &str = "released-0.6.0";
+const FOURTH_RELEASE: &str = "released-0.7.0";
 
 fn fixture(release: &str, name: &str) -> Vec<u8> {
     let dir = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures").join(release);
@@ -118,16 +122,42 @@ fn data_directory_from_release_0_5_0_opens_with_its_events_and_acl_user() {
 
 #[test]
 fn upgrade_from_0_6_0_keeps_consumer_groups_retention_rules_and_users() {
+    keeps_groups_rules_and_users(THIRD_RELEASE);
+}
+
+#[test]
+fn upgrade_from_0_7_0_keeps_consumer_groups_retention_rules_and_users() {
+    keeps_groups_rules_and_users(FOURTH_RELEASE);
+}
+
+#[test]
+fn a_database_of_0_7_0_keeps_its_single_key() {
     let dir = &TestDir::new();
-    unpack(THIRD_RELEASE, "single.tar.zst", dir);
+    unpack(FOURTH_RELEASE, "onekey.tar.zst", dir);
+    run(dir, "verify onekey").exits(0);
+    let process = start_node(&dir.join("onekey"), &SETTINGS).ready();
+    assert_eq!(dump(process.addr).len(), 100);
+    assert!(Connection::open(process.addr).unwrap().ask("EAPPEND other Added").is_ok());
+    let keys = dump(process.addr).into_values().map(|it| it["partition_key"].to_string());
+    assert_eq!(keys.collect::<BTreeSet<_>>().len(), 1);
+}
+
+fn keeps_groups_rules_and_users(release: &str) {
+    let dir = &TestDir::new();
+    unpack(release, "single.tar.zst", dir);
     let data = dir.join("single");
     run(dir, "verify single").exits(0);
     let process = start_node(&data, &GROWN_SETTINGS).ready();
-    has_all(THIRD_RELEASE, process.addr);
+    has_all(release, process.addr);
     let groups = run(dir, &format!("group list --server {}", process.addr)).exits(0).stdout;
     assert!(groups.contains("mailer"), "{groups}");
     let mut client = Connection::open(process.addr).unwrap();
     assert!(matches!(client.ask("EGROUP PARKED mailer"), Reply::List(it) if it.len() == 1));
+    if release == FOURTH_RELEASE {
+        let info = client.ask("EGROUP INFO reminders");
+        assert!(info.number("lanes") > 1 && info.number("delay") > 0, "{info:?}");
+        assert!(groups.contains("paused"), "{groups}");
+    }
     assert!(matches!(client.ask("ERETAIN LIST"), Reply::List(it) if it.len() == 1));
     assert_eq!(client.ask("AUTH reader example"), Reply::Text(b"OK".to_vec()));
     process.kill();
@@ -161,12 +191,14 @@ fn a_search_by_prefix_uses_the_secondary_indexes_of_0_6_0_and_upgrades_them() {
 }
 
 #[test]
-fn backup_from_release_0_6_0_can_be_verified_and_restored() {
-    let dir = &TestDir::new();
-    unpack(THIRD_RELEASE, "backup.tar.zst", dir);
-    assert!(run(dir, "backup backup --check").exits(0).stdout.contains(", good\n"));
-    run(dir, "restore backup restored").exits(0);
-    has_all(THIRD_RELEASE, start_node(&dir.join("restored"), &GROWN_SETTINGS).ready().addr);
+fn backups_from_releases_0_6_0_and_0_7_0_can_be_verified_and_restored() {
+    for release in [THIRD_RELEASE, FOURTH_RELEASE] {
+        let dir = &TestDir::new();
+        unpack(release, "backup.tar.zst", dir);
+        assert!(run(dir, "backup backup --check").exits(0).stdout.contains(", good\n"));
+        run(dir, "restore backup restored").exits(0);
+        has_all(release, start_node(&dir.join("restored"), &GROWN_SETTINGS).ready().addr);
+    }
 }
 
 #[test]
@@ -262,6 +294,11 @@ fn cluster_from_release_0_6_0_restarts_on_new_ports_and_serves_all_events() {
     grown_cluster_serves_all_events(THIRD_RELEASE);
 }
 
+#[test]
+fn cluster_from_release_0_7_0_restarts_on_new_ports_and_serves_all_events() {
+    grown_cluster_serves_all_events(FOURTH_RELEASE);
+}
+
 fn grown_cluster_serves_all_events(release: &str) {
     let site = Site::new();
     unpack(release, "cluster.tar.zst", &site.root);
@@ -271,13 +308,18 @@ fn grown_cluster_serves_all_events(release: &str) {
     (0..3).for_each(|node| replace_old_ports(&site.dir(node), &unused));
     let seeds = site.addrs.map(multiaddr)[..3].join(",");
     let settings = [&GROWN_SETTINGS[..], &[("SIERRA_CLUSTER_SEEDS", &seeds)]].concat();
-    let nodes = [0, 1, 2].map(|node| site.begin(node, &settings)).map(Process::ready);
+    let start = |node| {
+        let zone =
+            (release == FOURTH_RELEASE).then(|| ("SIERRA_NODE_ZONE", ["z0", "z1", "z2"][node]));
+        site.begin(node, &[&settings, zone.as_slice()].concat())
+    };
+    let nodes = [0, 1, 2].map(start).map(Process::ready);
     nodes.iter().for_each(|node| has_all(release, node.addr));
 }
 
 #[test]
 fn released_backups_can_be_restored_with_more_buckets() {
-    for release in [SECOND_RELEASE, THIRD_RELEASE] {
+    for release in [SECOND_RELEASE, THIRD_RELEASE, FOURTH_RELEASE] {
         let dir = &TestDir::new();
         unpack(release, "backup.tar.zst", dir);
         run(dir, "restore backup 3 --buckets 3").exits(3).says("only these counts: 2, 4, 8.");
@@ -292,7 +334,7 @@ fn released_backups_can_be_restored_with_more_buckets() {
             let requests = ["EGROUP PARKED mailer", "ERETAIN LIST", "EERASURE LIST", "ACL LIST"];
             let replies = requests.map(|it| client.ask(it));
             let has_park = matches!(&replies[0], Reply::List(it) if it.len() == 1);
-            assert_eq!(has_park, release == THIRD_RELEASE);
+            assert_eq!(has_park, release != SECOND_RELEASE);
             let lag = has_park.then(|| client.ask("EGROUP INFO mailer").number("lag"));
             (replies, lag, dump(process.addr))
         });
