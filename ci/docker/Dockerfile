@@ -14,6 +14,8 @@ COPY --from=build /out/sierradb /usr/local/bin/sierradb
 COPY --from=build /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/
 COPY --chmod=755 ci/docker/entrypoint.sh /usr/local/bin/
 WORKDIR /app
+# Unlike SIERRA_DIR, this does not override a configuration file.
+ENV SIERRADB_DEFAULT_DIR=/app/data
 VOLUME /app/data
 EXPOSE 9090
 # The server runs as PID 1. It starts no child processes, and shuts down gracefully on SIGTERM.
@@ -22,4 +24,4 @@ STOPSIGNAL SIGTERM
 # otherwise only checks that the server replies.
 HEALTHCHECK --interval=10s --timeout=5s --start-period=60s CMD ["sierradb", "ping", "--login-optional"]
 ENTRYPOINT ["entrypoint.sh"]
-CMD ["--dir", "/app/data", "--client-address", "0.0.0.0:9090"]
+CMD ["serve"]

@@ -6,11 +6,9 @@ x-node: &node
   image: sierradb
   restart: unless-stopped
   environment: &settings
-    SIERRA_DIR: /app/data
     SIERRA_NODE__COUNT: 3
     SIERRA_NETWORK__CLUSTER_ADDRESS: /ip4/0.0.0.0/tcp/9190
     SIERRA_CLUSTER__SEEDS: /dns4/node0/tcp/9190,/dns4/node1/tcp/9190,/dns4/node2/tcp/9190
-  command: []
 
 services:
   node0:

@@ -1,8 +1,14 @@
 #!/bin/sh
 # Runs sierradb as its own user. Docker creates the folder of `-v ./data:/app/data` as root, so change its owner first.
 set -eu
+dir=${SIERRA_DIR:-/app/data}
+# The default command of images before 0.8.0 used /app/data whatever the settings said. Keep using a database that is
+# there instead of creating an empty one. The server warns if that overrides a setting.
+if [ "$*" = serve ] && [ -d /app/data/buckets ] && { [ -z "${SIERRA_DIR:-}" ] || [ ! -d "$dir/buckets" ]; }; then
+    dir=/app/data
+    set -- serve --dir "$dir"
+fi
 if [ "$(id -u)" = 0 ]; then
-    dir=${SIERRA_DIR:-/app/data}
     mkdir -p "$dir"
     # A link in the folder may lead to any file, so it is never followed. The folder itself may be a link.
     find "$dir/" ! -user sierradb -exec chown -h sierradb:sierradb {} +

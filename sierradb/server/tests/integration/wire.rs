@@ -24,6 +24,7 @@ pub(crate) mod harness;
 mod hostile;
 #[cfg(feature = "http")]
 mod http;
+mod image;
 mod incomplete;
 mod keys;
 mod large;

@@ -106,7 +106,7 @@ pub(crate) fn below_home(text: &str, home: Option<&Path>) -> String {
 pub fn machine() -> Machine {
     Machine {
         home: home(),
-        default_dir: base_dir("XDG_DATA_HOME", ".local/share").map(|dir| dir.join("sierradb/db")),
+        default_dir: default_dir(),
         process_id: std::process::id(),
         cores: std::thread::available_parallelism()
             .map_or(0, |cores| u64::try_from(cores.get()).unwrap_or(u64::MAX)),
@@ -114,6 +114,15 @@ pub fn machine() -> Machine {
             std::fs::read(path).ok().map(|bytes| String::from_utf8_lossy(&bytes).into_owned())
         }),
     }
+}
+
+/// Returns the default of `dir`. The Docker image names its volume in `SIERRADB_DEFAULT_DIR`, which must not hide a
+/// database in the home directory.
+fn default_dir() -> Option<PathBuf> {
+    let of_user = base_dir("XDG_DATA_HOME", ".local/share").map(|dir| dir.join("sierradb/db"));
+    let is_chosen =
+        || variable_path("XDG_DATA_HOME").is_some() || of_user.as_deref().is_some_and(Path::exists);
+    variable_path("SIERRADB_DEFAULT_DIR").filter(|_| !is_chosen()).or(of_user)
 }
 
 fn base_dir(variable: &str, below_home: &str) -> Option<PathBuf> {
