@@ -119,7 +119,11 @@ pub(crate) fn start(value: &Value) -> Start {
         Some("earliest") => Start::Earliest,
         Some("latest") => Start::Latest,
         Some("current") => Start::Current,
-        _ => Start::Sequences(value.as_object().unwrap().iter().map(entry).collect()),
+        Some(position) => Start::After(Position::from_word(position.as_bytes()).unwrap()),
+        None if let Some(ms) = value.as_u64() => {
+            Start::Time(std::time::UNIX_EPOCH + Duration::from_millis(ms))
+        }
+        None => Start::Sequences(value.as_object().unwrap().iter().map(entry).collect()),
     }
 }
 

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use redis::ToRedisArgs;
 use sierradb_protocol::reply::{GroupInfo, ParkedStream};
-use sierradb_protocol::{Filter, PartitionId, Value};
+use sierradb_protocol::{Filter, PartitionId, Position, Value};
 
 use super::Store;
 use super::error::Error;
@@ -272,6 +272,10 @@ pub enum Start {
     Sequences(BTreeMap<PartitionId, u64>),
     /// Where it is. Only a seek accepts this.
     Current,
+    /// At the first event of each partition with this time or a later one. It needs SierraDB 0.8.0.
+    Time(SystemTime),
+    /// After the event with this position. It needs SierraDB 0.8.0.
+    After(Position),
 }
 
 impl Start {
@@ -280,6 +284,11 @@ impl Start {
             Self::Earliest => ("FROM", "0", Vec::new()),
             Self::Latest => ("FROM", "LATEST", Vec::new()),
             Self::Current => ("FROM", "CURRENT", Vec::new()),
+            Self::Time(time) => {
+                let since_epoch = time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+                ("FROM", "TIME", vec![since_epoch.as_millis().to_string()])
+            }
+            Self::After(position) => ("FROM", "AFTER", vec![position.to_string()]),
             Self::Sequences(map) => (
                 "FROM",
                 "MAP",

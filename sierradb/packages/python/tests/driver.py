@@ -11,6 +11,7 @@ import threading
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from dataclasses import asdict, dataclass
+from datetime import UTC, datetime
 from typing import Any
 
 import sierradb
@@ -198,7 +199,9 @@ def to_filters(filters: list[Json]) -> list[sierradb.Filter]:
     return [sierradb.Filter(**fields) for fields in filters]
 
 
-def to_start(start: str | dict[str, int]) -> str | dict[int, int]:
+def to_start(start: str | int | dict[str, int]) -> str | datetime | dict[int, int]:
+    if isinstance(start, int):
+        return datetime.fromtimestamp(start / 1000, UTC)
     return start if isinstance(start, str) else {int(key): start[key] for key in start}
 
 

@@ -169,7 +169,10 @@ export class Group<E extends AnyEvent = AnyEvent> {
 function startWords(start: Start | "current"): Word[] {
   if (start === "earliest") return ["FROM", 0];
   if (start === "latest" || start === "current") return ["FROM", start.toUpperCase()];
-  check(isPlain(start), "the start is invalid: use 'earliest', 'latest' or an object that maps partitions to sequences");
+  if (start instanceof Date && !Number.isNaN(start.getTime())) return ["FROM", "TIME", Math.max(0, start.getTime())];
+  if (typeof start === "string" && /^[\da-f]{36}$/.test(start)) return ["FROM", "AFTER", start];
+  const starts = "'earliest', 'latest', a valid Date, the position of an event or an object that maps partitions to sequences";
+  check(isPlain(start), `the start is invalid: use ${starts}`);
   return ["FROM", "MAP", ...Object.entries(start).map(([partition, next]) => `${partition}=${next}`)];
 }
 

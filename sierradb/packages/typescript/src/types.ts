@@ -144,8 +144,8 @@ export interface ReadOptions {
   signal?: AbortSignal;
 }
 
-/** Where a group starts. An object maps partitions to sequences. */
-export type Start = "earliest" | "latest" | Readonly<Record<number, number>>;
+/** Where a group starts. Another string is the position to start after, and an object maps partitions to sequences. */
+export type Start = "earliest" | "latest" | Date | (string & {}) | Readonly<Record<number, number>>;
 
 export interface GroupSettings {
   /** After this many milliseconds without a renewal, another worker gets a batch. */

@@ -41,7 +41,7 @@ const calls = {
   info: () => group.info(),
   parked: () => group.parked(),
   update: (settings) => group.update(settings),
-  seek: ({ to, ...options }) => group.seek(to, options),
+  seek: ({ to, ...options }) => group.seek(typeof to === "number" ? new Date(to) : to, options),
   retry: ({ stream, ...options }) => group.retry(stream, options),
   wait: (options) => group.wait(receipt, options),
   start: ({ script, ...options }) => void (worker = group.start(handler(script), options)),

@@ -1,9 +1,11 @@
 """Creates, inspects and changes consumer groups."""
 
 import math
+import re
 import time
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
+from datetime import UTC, datetime, timedelta
 from typing import Any, Literal, TypedDict
 
 from . import _limits as limits
@@ -20,7 +22,8 @@ from ._values import (
     check_seconds,
 )
 
-Start = Literal["earliest", "latest"] | Mapping[int, int]
+# Any other string is the position of the event after which the group starts.
+Start = Literal["earliest", "latest"] | Mapping[int, int] | datetime | str
 Target = Start | Literal["current"]
 
 
@@ -172,8 +175,18 @@ class GroupCommands:
 def _from(start: Target) -> list[Word]:
     if isinstance(start, Mapping):
         return ["FROM", "MAP", *(f"{partition}={next}" for partition, next in start.items())]
+    if isinstance(start, datetime):
+        if start.utcoffset() is None:
+            raise Invalid(f"the start {start} has no time zone: set its tzinfo")
+        since_epoch = start - datetime.fromtimestamp(0, UTC)
+        return ["FROM", "TIME", max(0, since_epoch // timedelta(milliseconds=1))]
+    if isinstance(start, str) and re.fullmatch("[0-9a-f]{36}", start):
+        return ["FROM", "AFTER", start]
     if start not in ("earliest", "latest", "current"):
-        raise Invalid(f"{start!r} is not a start: use 'earliest', 'latest' or a dict of sequences")
+        raise Invalid(
+            f"{start!r} is not a start: use 'earliest', 'latest', a datetime, "
+            "the position of an event or a dict of sequences"
+        )
     return ["FROM", 0 if start == "earliest" else start.upper()]
 
 
