@@ -4,14 +4,18 @@
 //! the console, as nginx does by default, takes a closed connection for the end of the body. The `ETag` is a precaution:
 //! a browser that cannot resume a download may take a short body for a wrong length, and save it as complete.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use hyper::StatusCode;
+use sierradb_client::TaggedEvent;
 use tokio::sync::OwnedSemaphorePermit;
 use uuid::Uuid;
 
 use super::response::{Response, streamed, whole, with_header};
 use crate::error::{PageError, Result};
+use crate::list::scan::ListPosition;
 use crate::list::source::Source;
 use crate::list::window::parse_places;
 use crate::pages::event;
@@ -31,17 +35,40 @@ impl AsRef<[u8]> for Held {
 
 /// Sends the selected events as JSON Lines, oldest first. To keep only one event in memory, reads each event twice:
 /// once to compute `Content-Length`, and once to send it.
+///
+/// A page can begin or end inside a transaction. The download adds the rest, so that an import does not store half of it.
 pub(super) async fn rows(visit: &mut Visit) -> Result<Response> {
     let source = Source::of(visit).await?;
-    let places = parse_places(visit.link.require("rows")?, &source.ends().await?)?;
+    let ends = source.ends().await?;
+    let places = parse_places(visit.link.require("rows")?, &ends)?;
     let (permit, dump_line) = (admit(visit)?, visit.console.options.dump_line);
     let mut measured = Vec::new();
+    let mut included: BTreeSet<_> = places.iter().copied().collect();
     for place in places {
-        match source.event(place).await {
-            // The event was removed after the page was rendered.
-            Err(PageError::Trimmed | PageError::NotFound(_)) => {}
-            event => measured.push((place, dump_line(&event?).len() + 1)),
+        let event = find(&source, place).await?.ok_or_else(|| {
+            PageError::NotFound(
+                "An event of this list was trimmed or erased. Load the list again.".to_owned(),
+            )
+        })?;
+        let mut found = vec![(place, dump_line(&event).len() + 1)];
+        for step in [1, -1] {
+            let mut next = place;
+            while let Some(position) = next.position.checked_add_signed(step) {
+                next.position = position;
+                if included.contains(&next) || ends.get(next.track) == Some(&position) {
+                    break;
+                }
+                match find(&source, next).await? {
+                    Some(other) if other.transaction_id == event.transaction_id => {
+                        included.insert(next);
+                        found.push((next, dump_line(&other).len() + 1));
+                    }
+                    _ => break,
+                }
+            }
         }
+        found.sort_unstable();
+        measured.extend(found.into_iter().rev());
     }
     let total: usize = measured.iter().map(|(_, len)| len).sum();
     let state = (source, measured, permit);
@@ -73,6 +100,14 @@ pub(super) async fn bytes(visit: &mut Visit) -> Result<Response> {
         whole(StatusCode::OK, "application/octet-stream", body),
         &format!("{}-{part}.bin", event.event_id),
     ))
+}
+
+/// Reads the event at `place`, if the list has one there.
+async fn find(source: &Source, place: ListPosition) -> Result<Option<TaggedEvent>> {
+    match source.event(place).await {
+        Err(PageError::Trimmed | PageError::NotFound(_)) => Ok(None),
+        event => event.map(Some),
+    }
 }
 
 fn admit(visit: &Visit) -> Result<OwnedSemaphorePermit> {
