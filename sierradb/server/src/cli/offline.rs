@@ -1,6 +1,6 @@
 //! `sierradb verify`, and `sierradb dump` of a segment file. Both read files directly and need no server.
 
-use std::io::{IsTerminal, Write};
+use std::io::{ErrorKind, IsTerminal, Write};
 use std::path::Path;
 
 use serde_json::{Value as Json, json};
@@ -39,7 +39,7 @@ pub async fn run_verify(io: &Io, args: &VerifyArgs) -> std::io::Result<u8> {
 /// some data is corrupt, 3 failed.
 ///
 /// # Errors
-/// Fails if stdout cannot be written.
+/// Fails if stderr cannot be written.
 pub async fn run_dump(io: &Io, args: &DumpArgs) -> std::io::Result<u8> {
     let Some(segment) = &args.segment else {
         return run_dump_events(io, &args.server, &args.filter).await;
@@ -55,9 +55,11 @@ pub async fn run_dump(io: &Io, args: &DumpArgs) -> std::io::Result<u8> {
         }
     })
     .await;
-    written?;
-    out.flush()?;
-    result.map_or_else(fail, |()| Ok(code))
+    match written.and_then(|()| out.flush()) {
+        Ok(()) => result.map_or_else(fail, |()| Ok(code)),
+        Err(error) if error.kind() == ErrorKind::BrokenPipe => Ok(FAILED),
+        Err(error) => fail(format!("failed to write to stdout: {error}")),
+    }
 }
 
 fn exit_code(soundness: Soundness) -> u8 {

@@ -136,10 +136,11 @@ pub struct DumpFilter {
     /// Skip unreadable events and list them on stderr, instead of failing
     #[arg(long)]
     pub skip_damaged: bool,
-    /// Print the events of all partitions in the order of EALL ORDERED, and mark them so that an import keeps this order
+    /// Print the events of all partitions in the order of EALL ORDERED, and mark them so that an import keeps this order.
+    /// The last line on stderr has the position for --after
     #[arg(long, conflicts_with_all = ["segment", "skip_damaged"])]
     pub ordered: bool,
-    /// With --ordered, print only the events after this position, such as those that a projection has not handled yet
+    /// With --ordered, print only the events after this position, such as the last position of an earlier dump
     #[arg(long, value_name = "POSITION", value_parser = parse_position, requires = "ordered")]
     #[arg(conflicts_with_all = ["segment", "skip_damaged", "stream", "partition_key", "partition", "trimmed"])]
     pub after: Option<Position>,
@@ -171,6 +172,9 @@ pub struct ImportArgs {
     /// kept, unless the server's rule is single. A transaction whose events would get different keys is an error
     #[arg(long)]
     pub rekey: bool,
+    /// Store nothing, and list all lines that are invalid or that conflict with other lines or with the database
+    #[arg(long)]
+    pub dry_run: bool,
     /// The server to connect to
     #[command(flatten)]
     pub server: ServerArgs,

@@ -7,39 +7,40 @@
 //! With `--trimmed`, the output starts with one line per trimmed stream. At the end, `dump` fetches the trims again and
 //! fails if they have changed, because the dumped streams could then have gaps.
 
+mod ordered;
+mod printer;
 mod trims;
 mod warnings;
 
-use std::collections::BTreeMap;
 use std::fmt;
-use std::io::{BufWriter, ErrorKind, Stdout, Write};
+use std::io::ErrorKind;
 use std::ops::RangeInclusive;
 
 use bytes::Bytes;
 use indicatif::ProgressBar;
-use sierradb::Feature;
 use sierradb_io::Io;
 use sierradb_protocol::command::{
-    AllStart, AnyCommand, EAll, EAllFiltered, EPScan, EPSeek, EPSeq, EPSub, EReadFiltered, ESVer,
-    EScan, ESeek, FilteredSources, FollowFrom, PushKind,
+    AnyCommand, EPScan, EPSeek, EPSeq, EPSub, EReadFiltered, ESVer, EScan, ESeek, FilteredSources,
+    FollowFrom, PushKind,
 };
 use sierradb_protocol::reply::{
-    Event, FoundEvents, FoundPage, ReplyError, TaggedBatch, TaggedEvent, read_position,
-    read_trimmed,
+    Event, FoundEvents, ReplyError, TaggedBatch, TaggedEvent, read_position, read_trimmed,
 };
 use sierradb_protocol::{
-    Command, Cursor, ErrorCode, PartitionId, PartitionItem, PartitionSelector, PartitionSet, Range,
-    RangeEnd, RangeStart, Selector, StreamId,
+    Command, ErrorCode, PartitionId, PartitionItem, PartitionSelector, PartitionSet, Position,
+    Range, RangeEnd, RangeStart, Selector, StreamId,
 };
 
 use uuid::Uuid;
 
 use crate::base::event::view_received;
 use crate::cli::output::{DAMAGED, FAILED, fail, print_above, progress_bar};
-use crate::cli::tool::server_info::ServerInfo;
+use crate::cli::tool::dump::printer::Printer;
 use crate::cli::tool::{DumpFilter, ServerArgs};
 use crate::data::peer::{Peer, PeerError};
 use crate::serve::pubsub::json;
+
+pub(super) use printer::FAILURE_FIELD;
 
 /// The number of events requested per page.
 const PAGE_EVENTS: u64 = 500;
@@ -95,33 +96,54 @@ pub async fn run_dump_events(
     server: &ServerArgs,
     filter: &DumpFilter,
 ) -> std::io::Result<u8> {
-    match dump(io, server, filter).await {
+    let mut out = Printer::new();
+    match dump(io, server, filter, &mut out).await {
         Ok(0) => Ok(0),
         Ok(skipped) => fail(format!("{skipped} unreadable events were skipped")).map(|_| DAMAGED),
         // The process reading stdout, such as `head`, has closed the pipe, so exit without an error message.
         Err(DumpError::Out(error)) if error.kind() == ErrorKind::BrokenPipe => Ok(FAILED),
-        Err(error) => fail(error),
+        Err(error) => {
+            // If this line cannot be written either, the output ends with an unclosed one.
+            out.fail(&error.to_string()).ok();
+            fail(error)
+        }
     }
 }
 
 /// Runs the dump, and returns the number of unreadable events that were skipped.
-async fn dump(io: &Io, server: &ServerArgs, filter: &DumpFilter) -> Result<u64, DumpError> {
+async fn dump(
+    io: &Io,
+    server: &ServerArgs,
+    filter: &DumpFilter,
+    out: &mut Printer,
+) -> Result<u64, DumpError> {
     let selector = filter.selector()?;
     let bar = progress(0, "events");
     warnings::about_patterns(filter).iter().for_each(|warning| print_above(&bar, warning));
     let only = only_source(filter)?;
     let peer = Peer::connect(io, server).await?;
-    let out = BufWriter::new(std::io::stdout());
-    let mut reader = Reader { peer, filter, selector, bar, out, left_out: 0, has_trimmed: false };
+    let mut reader = Reader {
+        peer,
+        filter,
+        selector,
+        bar,
+        out,
+        left_out: 0,
+        has_trimmed: false,
+        remarks: Vec::new(),
+        last_position: None,
+    };
     if filter.trimmed {
         reader.read_with_trims(only.as_ref()).await?;
     } else {
         reader.read_all(only.as_ref()).await?;
     }
-    reader.out.flush()?;
+    reader.out.finish()?;
     if reader.has_trimmed && !filter.trimmed {
-        print_above(&reader.bar, &warnings::about_trimmed(filter));
+        reader.remarks.push(warnings::about_trimmed(filter));
     }
+    reader.remarks.extend(reader.last_position.map(|it| format!("last position: {it}")));
+    reader.remarks.iter().for_each(|line| print_above(&reader.bar, line));
     reader.bar.finish_and_clear();
     Ok(reader.left_out)
 }
@@ -137,10 +159,9 @@ async fn parts(peer: &mut Peer, only: Option<&Source>) -> Result<Vec<Part>, Dump
     };
     let questions: Vec<_> = sources.iter().map(Source::end).collect();
     let ends = peer.ask_all(&questions).await?;
-    let ends = ends.iter().map(|end| read_position(end).ok().flatten());
     let mut parts = Vec::new();
-    for (source, last) in sources.into_iter().zip(ends) {
-        match (last, &source) {
+    for (source, end) in sources.into_iter().zip(ends) {
+        match (read_position(&end)?, &source) {
             (Some(last), _) => parts.push(Part { source, last }),
             (None, Source::Stream(id, None)) => {
                 return Err(DumpError::Argument(format!(
@@ -159,14 +180,18 @@ struct Reader<'a> {
     filter: &'a DumpFilter,
     selector: Selector,
     bar: ProgressBar,
-    out: BufWriter<Stdout>,
+    out: &'a mut Printer,
     left_out: u64,
     has_trimmed: bool,
+    /// The lines for stderr that follow a successful dump.
+    remarks: Vec<String>,
+    /// The position at which `--after` continues an ordered dump.
+    last_position: Option<Position>,
 }
 
 impl Reader<'_> {
     async fn read_with_trims(&mut self, only: Option<&Source>) -> Result<(), DumpError> {
-        let print = |line: &str| writeln!(self.out, "{line}");
+        let print = |line: &str| self.out.print(line, None);
         let printed = trims::list(&mut self.peer, only, &self.selector.prefixes, print).await?;
         self.read_all(only).await?;
         let current =
@@ -177,54 +202,22 @@ impl Reader<'_> {
     async fn read_all(&mut self, only: Option<&Source>) -> Result<(), DumpError> {
         let parts = parts(&mut self.peer, only).await?;
         self.bar.set_length(parts.iter().map(|part| part.last + 1).sum());
-        // A single stream or partition is already in order, so it needs an ordered read only to start at a position.
-        if self.filter.after.is_some() || (self.filter.ordered && parts.len() > 1) {
+        if let Some(Source::Stream(id, Some(key))) = only.filter(|_| parts.is_empty()) {
+            self.remarks
+                .push(format!("warning: stream {id} has no events with the partition key {key}"));
+        }
+        // A single stream or partition is already in order.
+        if self.filter.ordered && only.is_none() {
             return self.read_ordered(&parts).await;
         }
-        for part in &parts {
+        self.read_parts(&parts).await
+    }
+
+    async fn read_parts(&mut self, parts: &[Part]) -> Result<(), DumpError> {
+        for part in parts {
             self.read(part).await?;
         }
         Ok(())
-    }
-
-    /// Reads all partitions in their merged order, up to the end positions in `parts`.
-    async fn read_ordered(&mut self, parts: &[Part]) -> Result<(), DumpError> {
-        let server = ServerInfo::ask(&mut self.peer).await?;
-        let action = "an ordered dump of a cluster";
-        if server.number("node_count") != Some(1)
-            && let Some(warning) = server.flag_warning(action, Feature::Order)
-        {
-            print_above(&self.bar, &warning);
-        }
-        let mut ends = BTreeMap::new();
-        for part in parts {
-            if let Source::Partition(PartitionSelector::Id(id)) = part.source {
-                ends.insert(id, part.last + 1);
-            }
-        }
-        let all = EAll { cursor: Cursor::default(), count: Some(PAGE_EVENTS) };
-        let mut read = EAllFiltered::new(all, self.selector.clone().into());
-        read.is_ordered = true;
-        read.start = self.filter.after.map(AllStart::Position);
-        read.filter.since_ms = self.filter.since;
-        loop {
-            self.peer.queue_any(&AnyCommand::EAllFiltered(read.clone()));
-            let page = FoundPage::read(&self.peer.answer().await?)?;
-            for event in &page.events {
-                if ends.get(&event.partition_id).is_some_and(|end| event.partition_sequence < *end)
-                {
-                    self.print(event)?;
-                }
-            }
-            self.has_trimmed |= page.trimmed > 0;
-            let next = |id: &PartitionId| page.cursor.next.get(usize::from(id.get())).copied();
-            let passed = ends.iter().map(|(id, end)| next(id).unwrap_or(0).min(*end)).sum::<u64>();
-            self.bar.set_position(passed);
-            if !page.has_more || passed == ends.values().sum::<u64>() {
-                return Ok(());
-            }
-            (read.start, read.all.cursor) = (None, page.cursor);
-        }
     }
 
     async fn read(&mut self, part: &Part) -> Result<(), DumpError> {
@@ -255,17 +248,19 @@ impl Reader<'_> {
 
     /// Prints `event` if it passes the filters.
     fn print(&mut self, event: &TaggedEvent) -> std::io::Result<()> {
-        let has_tag = |tag: &[u8]| event.tags.iter().any(|it| it == tag);
-        if self.filter.fits(event)
-            && self.selector.matches(&event.stream_id, &event.event_name, has_tag)
-        {
+        if self.filter.fits(event) && self.selects(event) {
             let mut line = json::event(view_received(event), None);
             if self.filter.ordered {
                 line.switch("ordered", true);
             }
-            writeln!(self.out, "{}", line.finish())?;
+            self.out.print(&line.finish(), Some(event.transaction_id))?;
         }
         Ok(())
+    }
+
+    fn selects(&self, event: &TaggedEvent) -> bool {
+        let has_tag = |tag: &[u8]| event.tags.iter().any(|it| it == tag);
+        self.selector.matches(&event.stream_id, &event.event_name, has_tag)
     }
 
     /// Returns the start position for `--since`, which is past the end if all events are older. Returns 0 if corruption
@@ -273,7 +268,7 @@ impl Reader<'_> {
     async fn start(&mut self, Part { source, last }: &Part) -> Result<u64, DumpError> {
         let Some(since) = self.filter.since else { return Ok(0) };
         let start = match self.peer.ask(&source.seek(since)).await {
-            Ok(found) => read_position(&found).ok().flatten().unwrap_or(last + 1),
+            Ok(found) => read_position(&found)?.unwrap_or(last + 1),
             Err(PeerError::Refused { code: ErrorCode::ReadErr, .. }) => 0,
             Err(error) => return Err(error.into()),
         };

@@ -4,7 +4,8 @@
 //! and decodes them, `values` finds the JSON objects, `line` parses each into an event, `keys` chooses its partition key, and
 //! `gather` groups events into appends and appends into batches. The sibling module `settle` pipelines a batch to the server
 //! and retries it, and `verdict` interprets the replies. After each batch, `removal` trims and erases what the file marks so.
-//! `warnings` and `foreign` explain input that is probably not what its user meant.
+//! `warnings` and `foreign` explain input that is probably not what its user meant. `integrity` checks a file before all this,
+//! `leftovers` finds content that should be erased, and `dry_run` takes the place of `settle` for `--dry-run`.
 //!
 //! Invariants:
 //!
@@ -17,10 +18,13 @@
 //! - Only transactions that need `EWRITE` use it, so other events can be imported into an older server.
 //! - An import removes no content: it trims only its own placeholders, and erases only events that are stored empty.
 
+mod dry_run;
 mod fields;
 mod foreign;
 mod gather;
+mod integrity;
 mod keys;
+mod leftovers;
 mod line;
 mod removal;
 mod source;
@@ -38,9 +42,12 @@ use tokio::sync::mpsc;
 use crate::cli::output::{FAILED, print_above};
 use crate::cli::tool::ImportArgs;
 use crate::cli::tool::dump::progress;
+use crate::cli::tool::import::dry_run::DryRun;
 use crate::cli::tool::import::gather::{Rules, gather};
 use crate::cli::tool::import::keys::Keys;
+use crate::cli::tool::import::leftovers::Leftovers;
 use crate::cli::tool::import::removal::{RemovalError, Remover, Unerased};
+use crate::cli::tool::import::values::Fault;
 use crate::cli::tool::server_info::ServerInfo;
 use crate::cli::tool::settle::{Changes, SettleError, Settler, Stored};
 use crate::cli::tool::verdict::Versions;
@@ -69,7 +76,7 @@ warning: stream versions have changed, so snapshots and anything else that names
 trimmed events, `dump --trimmed` keeps the versions.";
 
 const ABOUT_ORDER: &str = "\
-warning: an append was refused while later ones of its partition were stored, so ordered reads may differ from the file. For the exact \
+warning: some lines were stored ahead of an earlier line, so ordered reads may differ from the file. For the exact \
 order, import into an empty database again.";
 
 /// The explanation that is printed if the input has events without ids, and some events were skipped as already stored.
@@ -79,7 +86,15 @@ events are not duplicates, import the file with a new --source name.";
 
 const ABOUT_GOING_ON: &str = "\
 Run the same command again to resume; no event is stored twice. You can correct an invalid line or leave it empty, but the \
-lines after it must keep their line numbers.";
+lines after it must keep their line numbers. --dry-run lists all invalid lines. Replace a truncated file instead, because its \
+last transaction may be incomplete.";
+
+const ABOUT_UNVERIFIED: &str = "\
+The checksum of the compressed input was not confirmed, so the stored events may be wrong. Save the input as a file, and import \
+that, which checks it first. If it is corrupt, import an intact copy into an empty database.";
+
+const ABOUT_EMPTY_INPUT: &str = "\
+warning: the input has no events. If you expected some, check the program that wrote it.";
 
 /// Why the import ended early.
 #[derive(Debug, thiserror::Error)]
@@ -108,6 +123,11 @@ struct Outcome {
     notices: u64,
     changes: Changes,
     unerased: Option<Unerased>,
+    leftovers: Leftovers,
+    /// Whether the events come from a compressed pipe whose checksum has not been verified.
+    is_unverified: bool,
+    /// Whether a dry run has found errors.
+    has_bad_lines: bool,
 }
 
 impl Outcome {
@@ -141,7 +161,7 @@ impl Outcome {
     }
 }
 
-/// Imports the events of a file. Returns the exit code: 0 if all are stored, otherwise 3.
+/// Imports the events of a file. Returns the exit code: 0 if all are stored and none is left to erase, otherwise 3.
 ///
 /// # Errors
 /// Fails if stderr cannot be written.
@@ -155,11 +175,19 @@ pub async fn run_import(io: &Io, args: &ImportArgs) -> std::io::Result<u8> {
     if let Some(stored) = outcome.stored {
         writeln!(err, "{}", summary(stored))?;
         outcome.remarks(stored).iter().try_for_each(|line| writeln!(err, "{line}"))?;
-        if result.is_err() {
-            writeln!(err, "{ABOUT_GOING_ON}")?;
+        let is_empty = stored == Stored::default();
+        match result {
+            Ok(()) if is_empty && outcome.notices == 0 => writeln!(err, "{ABOUT_EMPTY_INPUT}")?,
+            Ok(()) => {}
+            Err(_) if outcome.is_unverified && !is_empty => writeln!(err, "{ABOUT_UNVERIFIED}")?,
+            // The same input would fail in the same way, and has no line to correct.
+            Err(ImportError::Intake(InputError::File { .. })) => {}
+            Err(_) => writeln!(err, "{ABOUT_GOING_ON}")?,
         }
     }
-    Ok(if result.is_ok() { 0 } else { FAILED })
+    outcome.leftovers.report().iter().try_for_each(|line| writeln!(err, "{line}"))?;
+    let is_exact = result.is_ok() && outcome.leftovers.is_empty() && !outcome.has_bad_lines;
+    Ok(if is_exact { 0 } else { FAILED })
 }
 
 fn summary(Stored { new, before, .. }: Stored) -> String {
@@ -169,33 +197,56 @@ fn summary(Stored { new, before, .. }: Stored) -> String {
 }
 
 async fn import(io: &Io, args: &ImportArgs, outcome: &mut Outcome) -> Result<(), ImportError> {
-    let source = Source::open(io, &args.file).await?;
+    let mut source = Source::open(io, &args.file).await?;
+    if !source.is_live() && !args.dry_run {
+        integrity::check_file(&mut source).await?;
+    }
     let versions = if args.renumber { Versions::New } else { Versions::Held };
     let mut peer = Peer::connect(io, &args.server).await?;
     let server = ServerInfo::ask(&mut peer).await?;
-    let transaction_bytes =
-        server.number("max_transaction_bytes").unwrap_or(ASSUMED_TRANSACTION_BYTES);
+    let transaction_bytes = server.number("max_transaction_bytes");
     let rules = Rules {
         name: args.source.clone().map(String::into_bytes),
         keys: Keys::new(&server, args.rekey),
         versions,
-        placeholder_bytes: transaction_bytes / 2,
+        placeholder_bytes: transaction_bytes.unwrap_or(ASSUMED_TRANSACTION_BYTES) / 2,
+        is_dry_run: args.dry_run,
     };
     let mut remover = Remover::new(io, &args.server, &server);
-    let mut settler = Settler::new(io, &args.server, peer, versions);
-    outcome.stored = Some(settler.stored);
+    outcome.leftovers.is_rekeyed = args.rekey;
     let bar = progress(source.len, "bytes");
     let (sender, mut batches) = mpsc::channel(BATCHES_AHEAD);
     let reading = gather(source, rules, sender);
     io.spawner().dedicated(TaskName { role: "import", key: 0 }, Box::pin(reading));
     let tell = &|text: &str| print_above(&bar, text);
+    if args.dry_run {
+        let (mut run, mut is_last) = (DryRun::new(peer, versions, transaction_bytes), false);
+        while !is_last {
+            let batch = batches.recv().await.ok_or(ImportError::NoEnd)??;
+            is_last = batch.is_last;
+            bar.set_position(batch.position);
+            batch.warnings.iter().for_each(|warning| tell(warning));
+            remover.find_leftovers(&batch.erased, &mut outcome.leftovers, tell).await?;
+            for Fault { line, cause } in run.check(batch).await? {
+                tell(&format!("error: line {line}: {cause}"));
+            }
+        }
+        bar.finish_and_clear();
+        tell(&run.summary());
+        outcome.has_bad_lines = run.errors > 0;
+        return Ok(());
+    }
+    let mut settler = Settler::new(io, &args.server, peer, versions);
+    outcome.stored = Some(settler.stored);
     let mut told = io.clock().now();
     loop {
         let batch = batches.recv().await.ok_or(ImportError::NoEnd)??;
         outcome.has_made_ids |= batch.has_made_ids;
         outcome.notices += batch.notices;
+        outcome.is_unverified = batch.is_unverified;
         batch.warnings.iter().for_each(|warning| tell(warning));
         remover.prepare(&batch.appends, tell).await?;
+        let marked = batch.marked_as_erased();
         let settled = settler.settle(batch.appends, tell).await;
         (outcome.stored, outcome.changes) = (Some(settler.stored), settler.changes);
         // Trim even if an input line was rejected, so that the placeholder events that were already stored do not
@@ -207,8 +258,21 @@ async fn import(io: &Io, args: &ImportArgs, outcome: &mut Outcome) -> Result<(),
             }
         };
         outcome.unerased.clone_from(&remover.unerased);
+        let leftovers = &mut outcome.leftovers;
+        if matches!(settled, Err(SettleError::Line { .. })) {
+            remover.find_leftovers(&[&*marked, &batch.erased].concat(), leftovers, tell).await?;
+            // An event that should be erased stops the import. Name all of them, so that it stops only once.
+            while !leftovers.is_empty()
+                && let Some(Ok(rest)) = batches.recv().await
+            {
+                outcome.is_unverified = rest.is_unverified;
+                let erased = [rest.marked_as_erased(), rest.erased].concat();
+                remover.find_leftovers(&erased, leftovers, tell).await?;
+            }
+        }
         settled?;
         removed?;
+        remover.find_leftovers(&batch.erased, leftovers, tell).await?;
         bar.set_position(batch.position);
         if bar.is_hidden() && io.clock().now().since(told) >= TOLD_EVERY {
             told = io.clock().now();

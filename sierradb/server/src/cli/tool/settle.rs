@@ -12,6 +12,7 @@
 //! second began. So an append that the file marks as ordered waits until no append to another partition is in flight.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use sierradb_io::Io;
@@ -57,7 +58,7 @@ pub(super) struct Changes {
     pub(super) has_moved: bool,
     /// Whether any dumped event has a different stream version than in the file.
     pub(super) is_renumbered: bool,
-    /// Whether an append marked as ordered was stored ahead of an earlier append that the server had refused.
+    /// Whether an append marked as ordered was stored ahead of an earlier one, by this import or by a previous one.
     pub(super) is_reordered: bool,
 }
 
@@ -69,6 +70,11 @@ pub(super) struct Settler<'a> {
     peer: Option<Peer>,
     /// The last sequence of each partition before this import first appended to it.
     ends: BTreeMap<PartitionId, Option<u64>>,
+    /// The first and the last ordered line that this import has stored.
+    ordered_lines: Option<RangeInclusive<u64>>,
+    /// Whether a duplicate id error has turned out to mean that the same events were already stored. Until then, such an
+    /// error holds up the ordered appends after it. Afterwards it does not, because each would cost a round.
+    expects_duplicates: bool,
     pub(super) stored: Stored,
     pub(super) changes: Changes,
     /// The stored events that have yet to be trimmed or erased.
@@ -79,7 +85,18 @@ impl<'a> Settler<'a> {
     pub(super) fn new(io: &'a Io, server: &'a ServerArgs, peer: Peer, versions: Versions) -> Self {
         let (ends, stored) = (BTreeMap::new(), Stored::default());
         let (changes, removals) = (Changes::default(), Removals::default());
-        Self { io, server, versions, peer: Some(peer), ends, stored, changes, removals }
+        Self {
+            io,
+            server,
+            versions,
+            peer: Some(peer),
+            ends,
+            ordered_lines: None,
+            expects_duplicates: false,
+            stored,
+            changes,
+            removals,
+        }
     }
 
     /// Stores all `appends`, reconnecting and retrying as needed. Fails after [`REPLY_TIMEOUT`] without progress. The
@@ -102,6 +119,8 @@ impl<'a> Settler<'a> {
                 progressed_at = self.io.clock().now();
             }
             let Some((first, trouble)) = left.first() else { return Ok(()) };
+            let overtaken = self.ordered_lines.as_ref().is_some_and(|it| first.line() < *it.end());
+            self.changes.is_reordered |= overtaken;
             let error = match self.versions.judge(first, trouble) {
                 // The version mismatch may only mean that the file is not sorted by stream version. Sort the batch's
                 // remaining appends by version, and retry them.
@@ -168,7 +187,7 @@ impl<'a> Settler<'a> {
         let mut held_up = BTreeSet::new();
         let (partitions, versions) = (peer.partitions, self.versions);
         // `writing` is the partition of the last ordered append that may store new events. `has_refusal` is set once
-        // the server refuses an append for a reason other than a duplicate id.
+        // the server refuses an append that is probably not stored yet.
         let (mut writing, mut has_refusal) = (None, false);
         loop {
             // Refill the pipeline only once it is half empty, so that requests are written in batches.
@@ -206,12 +225,11 @@ impl<'a> Settler<'a> {
             };
             *trouble = match versions.place(append, answer) {
                 Err(trouble) => {
-                    has_refusal |= !trouble.is_of_known_ids();
+                    has_refusal |= !(self.expects_duplicates && trouble.is_of_known_ids());
                     Some(trouble)
                 }
                 Ok(placed) => {
-                    let is_new = self.record(append, placed);
-                    self.changes.is_reordered |= is_new && has_refusal && append.is_ordered();
+                    self.record(append, placed);
                     None
                 }
             };
@@ -220,9 +238,8 @@ impl<'a> Settler<'a> {
         Ok(())
     }
 
-    /// Adds a stored append to the statistics. Returns true if this import stored it, and false if it was already
-    /// there.
-    fn record(&mut self, append: &Append, placed: Placed) -> bool {
+    /// Adds a stored append to the statistics.
+    fn record(&mut self, append: &Append, placed: Placed) {
         let Placed { partition, first_sequence, is_renumbered } = placed;
         let end = self.ends.get(&partition).copied().flatten();
         let is_new = end.is_none_or(|end| first_sequence > end);
@@ -233,7 +250,20 @@ impl<'a> Settler<'a> {
             self.removals.add(line);
             self.count(line, |stored| if is_new { &mut stored.new } else { &mut stored.before });
         }
-        is_new
+        if !is_new {
+            self.check_order_of_old(append);
+        } else if append.is_ordered() {
+            let line = append.line();
+            let (first, last) =
+                self.ordered_lines.take().map_or((line, line), RangeInclusive::into_inner);
+            self.ordered_lines = Some(first.min(line)..=last.max(line));
+        }
+    }
+
+    /// Records a change of order if `append`, which a previous import stored, follows a line that only this one has stored.
+    fn check_order_of_old(&mut self, append: &Append) {
+        let follows_new = self.ordered_lines.as_ref().is_some_and(|it| *it.start() < append.line());
+        self.changes.is_reordered |= follows_new && append.is_ordered();
     }
 
     /// Increments the placeholder count if `line` is a placeholder, and otherwise the counter that `sum` selects.
@@ -309,6 +339,8 @@ impl<'a> Settler<'a> {
             Ok(_) => return vec![(append, trouble)],
             Err(other) => return vec![(append, other)],
         };
+        self.expects_duplicates |= trouble.is_of_known_ids();
+        self.check_order_of_old(&append);
         // `EGET` does not find a trimmed event, so only a duplicate id error shows that it is stored, and that error
         // names just one event per append. So if one event is trimmed, retry each remaining event in its own append.
         let is_split = !append.has_placeholders() && found.contains(&Presence::Trimmed);
@@ -337,7 +369,10 @@ impl<'a> Settler<'a> {
 }
 
 /// Returns the `EGET` reply for each line, and the visible versions of the streams whose events were not found.
-async fn ask_stored(peer: &mut Peer, lines: &[&Line]) -> Result<(Vec<Value>, Extents), PeerError> {
+pub(super) async fn ask_stored(
+    peer: &mut Peer,
+    lines: &[&Line],
+) -> Result<(Vec<Value>, Extents), PeerError> {
     let ids = lines.iter().filter_map(|line| line.event.event_id);
     let questions: Vec<_> = ids.map(|event_id| Command::EGet(EGet { event_id })).collect();
     let stored = peer.ask_all(&questions).await?;
@@ -373,7 +408,7 @@ async fn ask_extents(
 }
 
 /// Fetches the next version of each stream in `appends`.
-async fn ask_streams(peer: &mut Peer, appends: &[Append]) -> Result<Streams, PeerError> {
+pub(super) async fn ask_streams(peer: &mut Peer, appends: &[Append]) -> Result<Streams, PeerError> {
     let lines = appends.iter().flat_map(|append| &append.lines);
     let mut streams: Streams = lines.map(|line| (stream_of(line), Stream::default())).collect();
     let questions = streams.keys().map(|(key, stream_id)| {

@@ -273,7 +273,8 @@ pub(super) fn explain_misplaced(append: &Append, extents: &Extents) -> String {
         .to_owned()
 }
 
-fn explain_version(line: &Line, version: u64, visible: &Range<u64>) -> String {
+/// Explains why `line` cannot be stored at `version` in a stream that has the versions `visible`.
+pub(super) fn explain_version(line: &Line, version: u64, visible: &Range<u64>) -> String {
     let (stream, next) = (line.event.stream_id.as_str(), visible.end);
     if let Kind::Trimmed { before } = line.kind {
         return format!(

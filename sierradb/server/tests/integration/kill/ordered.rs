@@ -1,5 +1,7 @@
 //! `EALL … ORDERED` in a cluster: its first use enables a feature on all nodes, and later uses need only a quorum.
 
+mod dumps;
+
 use std::ops::Range;
 
 use uuid::Uuid;

@@ -1,5 +1,7 @@
 //! End-to-end tests of `sierradb dump` and `sierradb import`.
 
+mod exact;
+
 use std::io::Write;
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
@@ -23,12 +25,12 @@ pub(crate) fn tool(server: &TestServer, dir: &Path, words: &[&str]) -> Command {
     tool
 }
 
-fn run(mut command: Command, input: &str) -> Outcome {
+fn run(mut command: Command, input: impl AsRef<[u8]>) -> Outcome {
     let mut child = command.spawn().unwrap();
     let mut stdin = child.stdin.take().unwrap();
-    let input = input.to_owned();
+    let input = input.as_ref().to_vec();
     // The tool may exit without reading all of its input.
-    let writer = std::thread::spawn(move || drop(stdin.write_all(input.as_bytes())));
+    let writer = std::thread::spawn(move || drop(stdin.write_all(&input)));
     let output = child.wait_with_output().unwrap();
     writer.join().unwrap();
     ended(output)
@@ -59,8 +61,18 @@ fn without_lines(outcome: Outcome, is_noise: fn(&str) -> bool) -> Outcome {
 /// Runs `sierradb dump`, asserts that it succeeds without warnings, and returns its stdout.
 pub(crate) fn dump(server: &TestServer, more: &[&str]) -> String {
     let outcome = try_dump(server, more).exits(0);
-    assert_eq!(outcome.stderr, "");
+    let position = more.contains(&"--ordered").then(|| last_position(&outcome));
+    assert_eq!(
+        outcome.stderr,
+        position.map_or(String::new(), |it| format!("last position: {it}\n"))
+    );
     outcome.stdout
+}
+
+/// Returns the position with which the stderr of an ordered dump ends.
+fn last_position(dump: &Outcome) -> &str {
+    let line = dump.stderr.lines().last().unwrap_or_default();
+    line.strip_prefix("last position: ").expect("the dump reports its last position")
 }
 
 /// Runs a dump that may fail or warn.

@@ -82,7 +82,10 @@ fn dump_warns_that_wildcards_in_filters_are_taken_literally() {
     server.resp3().call("EAPPEND order-1 Placed");
     for flag in ["--prefix", "--stream"] {
         let Outcome { stdout: dumped, stderr: said, .. } = try_dump(&server, &[flag, "order-*"]);
-        assert!(dumped.is_empty() && said.contains("did you mean --prefix 'order-'?"), "{said}");
+        assert!(
+            !dumped.contains("event_id") && said.contains("did you mean --prefix 'order-'?"),
+            "{said}"
+        );
     }
     try_dump(&server, &["--name", "Pla*"]).exits(0).reports("--name 'Pla*' is literal text");
 }

@@ -207,7 +207,9 @@ fn dump_and_import_preserve_the_contents_of_a_random_database() {
         let mut cuts = (1..lines.len()).skip(lines.len() * percent / 100);
         let cut = cuts.find(|at| transaction(lines[at - 1]) != transaction(lines[*at]));
         imported(&new, &lines[..cut.unwrap_or(0)].concat(), &[]);
-        imported(&new, &dumped, &[]);
+        imported(&new, &dumped, &["--dry-run"]);
+        assert!(!imported(&new, &dumped, &[]).contains("ordered reads may differ"));
+        imported(&new, &dumped, &["--dry-run"]);
         let moved = recipe(&new);
         assert!(imported(&new, &dumped, &[]).contains("stored: 0 new"));
         assert_eq!(recipe(&new), moved);
@@ -357,7 +359,8 @@ fn a_dump_after_a_position_prints_the_rest_of_the_order() {
         let said = try_dump(&server, &["--ordered", "--after", "17"]).exits(2).stderr;
         assert!(said.contains("36 lower-case hexadecimal digits"), "{said}");
         let ahead = format!("7{}", "0".repeat(35));
-        assert_eq!(try_dump(&server, &["--ordered", "--after", &ahead]).exits(3).stdout, "");
+        let dumped = try_dump(&server, &["--ordered", "--after", &ahead]).exits(3).stdout;
+        assert!(dumped.starts_with(r#"{"dump_failed":"INVALIDARG"#), "{dumped}");
     }
 }
 

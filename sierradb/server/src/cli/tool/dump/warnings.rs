@@ -1,6 +1,17 @@
-//! The warnings of `dump`: about filters that are probably mistakes, and about trimmed events that it cannot show.
+//! The warnings of `dump`: about filters that are probably mistakes, and about events that it cannot show.
 
 use crate::cli::tool::DumpFilter;
+
+pub(super) const ABOUT_NO_POSITION: &str = "\
+warning: this dump has no last position for --after. That needs permission for EALL, and a server of 0.7.0 or later.";
+
+pub(super) const ABOUT_UNTIL: &str = "\
+warning: --until has left out events before the last position, because their timestamps are out of order. A dump that continues \
+with --after does not have them either.";
+
+pub(super) const ABOUT_HIDDEN_NOTICES: &str = "\
+warning: events of earlier dumps may have been erased since, and the filter leaves out the notices of erasures. To find such \
+events in a copy, also import a dump with the same --after and only --prefix sierradb.erased.";
 
 /// Returns a warning for each filter value that contains `*`, because filters have no wildcards.
 pub(super) fn about_patterns(filter: &DumpFilter) -> Vec<String> {
@@ -30,7 +41,11 @@ pub(super) fn about_trimmed(filter: &DumpFilter) -> String {
         && filter.since.is_none()
         && filter.until.is_none();
     let mut text = "warning: the database has trimmed events, which a dump cannot show.".to_owned();
-    if has_whole_streams && !filter.skip_damaged {
+    if filter.after.is_some() {
+        text.push_str(
+            " They follow the given position, so a copy that this dump continues lacks them.",
+        );
+    } else if has_whole_streams && !filter.skip_damaged {
         text.push_str(" Add --trimmed, so that an import keeps the versions of their streams.");
     }
     if !has_whole_streams || filter.stream.is_some() || !filter.prefix.is_empty() {

@@ -117,6 +117,54 @@ pub(super) fn invalid_object(text: &str) -> Option<String> {
     }
 }
 
+/// Explains a syntax error at a word or character that other languages allow, but JSON does not.
+pub(super) fn invalid_token(text: &str, error: &serde_json::Error) -> Option<String> {
+    let line = text.split('\n').nth(error.line().checked_sub(1)?).filter(|_| error.is_syntax())?;
+    let before = line.get(..error.column().checked_sub(1)?)?;
+    let before = before.trim_end_matches(|it: char| it.is_ascii_alphabetic() || "+-".contains(it));
+    let rest = line.get(before.len()..)?;
+    let word = rest.split([',', '}', ']', ' ', '\r']).next()?;
+    let (found, remedy) = match word.trim_start_matches(['+', '-']).to_ascii_lowercase().as_str() {
+        "nan" | "inf" | "infinity" => (
+            word,
+            "write it as null or as a string. To store the text as it is, give the whole payload as a string",
+        ),
+        "none" | "undefined" => (word, "write null"),
+        _ if matches!(word, "True" | "False" | "TRUE" | "FALSE" | "NULL") => {
+            (word, "write it in lower case")
+        }
+        _ => match rest.chars().next()? {
+            '\'' | '‘' | '’' | '“' | '”' | '„' => {
+                ("a single or curly quote", "use straight double quotes")
+            }
+            '\u{A0}' | '\u{202F}' => ("a no-break space", "replace it with an ordinary space"),
+            _ => return None,
+        },
+    };
+    let place = if error.line() > 1 {
+        format!("on line {}", error.line())
+    } else {
+        format!("at byte {}", before.len() + 1)
+    };
+    Some(format!("{found} is not valid JSON ({place} of the object); {remedy}"))
+}
+
+/// Explains why `text` cannot be decoded as base64.
+pub(super) fn invalid_base64(text: &str) -> String {
+    match text.chars().find(|it| !it.is_ascii_alphanumeric() && !"+/=\r\n".contains(*it)) {
+        Some('-' | '_') => {
+            "if it has the alphabet for URLs, replace - with + and _ with /".to_owned()
+        }
+        Some('\\') => format!(
+            "it contains a backslash. From PostgreSQL, select encode(data, 'base64'), and export with {EXPORT}"
+        ),
+        Some(other) => format!("it contains {other:?}; text belongs in the field without _base64"),
+        None => {
+            "it is cut short, or is not padded with = to a multiple of four characters".to_owned()
+        }
+    }
+}
+
 /// Returns a hint for input that is not a JSON object, guessing the cause from its first characters, `start`.
 pub(super) fn no_object(start: &str) -> String {
     let cause = if start.starts_with("\"{") {
@@ -139,7 +187,7 @@ pub(super) fn escaped_content(text: &[u8], payload: &[u8]) -> Option<String> {
     if digits.is_some_and(|it| !it.is_empty() && it.iter().all(u8::is_ascii_hexdigit)) {
         return Some(
             "the payload looks like a bytea value of PostgreSQL, and is stored as this hexadecimal text. To store the bytes, \
-             export translate(encode(data, 'base64'), E'\\n', '') as payload_base64"
+             export encode(data, 'base64') as payload_base64"
                 .to_owned(),
         );
     }

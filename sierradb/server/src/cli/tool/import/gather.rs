@@ -7,6 +7,7 @@ use uuid::Uuid;
 use crate::base::limits::{
     IMPORT_BATCH_APPENDS, IMPORT_BATCH_BYTES, IMPORT_MAX_BYTES, IMPORT_TRANSACTION_EVENTS,
 };
+use crate::cli::tool::import::integrity::DUMP_AGAIN;
 use crate::cli::tool::import::keys::Keys;
 use crate::cli::tool::import::line::{InputPosition, Kind, Line};
 use crate::cli::tool::import::source::Source;
@@ -32,6 +33,8 @@ pub(super) struct Rules {
     pub(super) versions: Versions,
     /// The maximum size of a transaction that stores placeholders for trimmed events.
     pub(super) placeholder_bytes: usize,
+    /// Whether reading continues after an invalid line.
+    pub(super) is_dry_run: bool,
 }
 
 /// An error in reading or parsing the input.
@@ -66,6 +69,12 @@ pub(in crate::cli::tool) struct Batch {
     /// The number of erasure notices (events that the server appends after an `EERASE`) that were left out of this
     /// batch.
     pub(in crate::cli::tool) notices: u64,
+    /// The partition key and id of each event that those notices list.
+    pub(super) erased: Vec<(Uuid, Uuid)>,
+    /// The invalid lines that a dry run has passed.
+    pub(super) faults: Vec<Fault>,
+    /// Whether the input is a compressed pipe whose checksum has not been verified yet.
+    pub(super) is_unverified: bool,
     /// Warnings to print before the batch is stored.
     pub(in crate::cli::tool) warnings: Vec<String>,
     bytes: usize,
@@ -113,22 +122,38 @@ impl Gatherer {
     async fn read(&mut self, source: &mut Source) -> Result<(), InputError> {
         let (mut unpack, mut values) = (Unpack::new(), Values::new());
         let file = source.name.clone();
-        let fault = |Fault { line, cause }| InputError::Line { line, cause };
         loop {
             let bytes = source.read().await?;
             let is_end = bytes.is_empty();
             let unpacked = unpack.push(&bytes, &mut values.text);
+            self.batch.is_unverified =
+                source.is_live() && unpack.is_compressed() && !(is_end && unpacked.is_ok());
             unpacked.map_err(|cause| InputError::File { file: file.clone(), cause })?;
             self.batch.position = source.position;
-            while let Some(found) = values.next(is_end).map_err(fault)? {
-                let invalid = |cause| fault(Fault { line: found.line, cause });
-                let Some(line) = self.parse(&found).map_err(invalid)? else { continue };
-                let is_heard = match line.kind {
-                    Kind::Trimmed { before } => self.add_placeholders(&line, before).await,
-                    Kind::Event | Kind::Erased => {
-                        self.add(line).map_err(invalid)?;
+            while let Some(found) = values.next(is_end).transpose() {
+                let taken = match found {
+                    Ok(found) => self.take(&found).await.map_err(|cause| {
+                        let line = found.line;
+                        values.recover(found);
+                        Fault { line, cause }
+                    }),
+                    Err(fault) => Err(fault),
+                };
+                let is_heard = match taken {
+                    Ok(is_heard) => is_heard,
+                    Err(fault) if self.rules.is_dry_run => {
+                        self.close();
+                        self.batch.faults.push(fault);
                         self.send_if_full().await
                     }
+                    // This is an error of the whole input, which removing the line would only hide.
+                    Err(Fault { line, cause }) if cause.ends_with(DUMP_AGAIN) => {
+                        return Err(InputError::File {
+                            file,
+                            cause: format!("line {line}: {cause}"),
+                        });
+                    }
+                    Err(Fault { line, cause }) => return Err(InputError::Line { line, cause }),
                 };
                 if !is_heard {
                     return Ok(());
@@ -147,10 +172,24 @@ impl Gatherer {
         }
     }
 
+    /// Adds one JSON object to the batch. Returns false if the receiver was dropped.
+    async fn take(&mut self, found: &RawObject) -> Result<bool, String> {
+        if let Some(line) = self.parse(found)? {
+            match line.kind {
+                Kind::Trimmed { before } => return Ok(self.add_placeholders(&line, before).await),
+                Kind::Event | Kind::Erased => self.add(line)?,
+            }
+        }
+        Ok(self.send_if_full().await)
+    }
+
     /// Sends the current batch. Returns false if the receiver was dropped.
     async fn send(&mut self) -> bool {
-        let position = self.batch.position;
-        let batch = std::mem::replace(&mut self.batch, Batch { position, ..Batch::default() });
+        let Batch { position, is_unverified, .. } = self.batch;
+        let batch = std::mem::replace(
+            &mut self.batch,
+            Batch { position, is_unverified, ..Batch::default() },
+        );
         self.sender.send(Ok(batch)).await.is_ok()
     }
 
@@ -171,6 +210,13 @@ impl Gatherer {
         if line.is_in_notice_stream() {
             if line.has_notice_name() || line.is_placeholder() {
                 self.batch.notices += u64::from(line.has_notice_name());
+                self.batch
+                    .erased
+                    .extend(line.noticed_ids().into_iter().map(|id| (line.partition_key, id)));
+                // The erased events must be stored by the time that they are looked up.
+                if self.open.as_ref().is_some_and(|append| !append.takes(&line)) {
+                    self.close();
+                }
                 return Ok(None);
             }
             // A client appended this event to a stream that also contains the server's erasure notification events. The
@@ -319,7 +365,15 @@ impl Append {
 }
 
 impl Batch {
+    /// Returns the partition key and id of each event whose line is marked as erased.
+    pub(super) fn marked_as_erased(&self) -> Vec<(Uuid, Uuid)> {
+        let lines = self.appends.iter().flat_map(|append| &append.lines);
+        let marked = lines.filter(|line| line.kind == Kind::Erased);
+        marked.filter_map(|line| Some((line.partition_key, line.event.event_id?))).collect()
+    }
+
     fn is_full(&self) -> bool {
-        self.appends.len() >= IMPORT_BATCH_APPENDS || self.bytes >= IMPORT_BATCH_BYTES
+        self.appends.len() + self.faults.len() + self.erased.len() >= IMPORT_BATCH_APPENDS
+            || self.bytes >= IMPORT_BATCH_BYTES
     }
 }

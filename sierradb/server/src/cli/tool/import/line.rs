@@ -13,8 +13,8 @@ use uuid::Uuid;
 use xxhash_rust::xxh3::xxh3_128;
 
 use crate::cli::tool::import::fields::Fields;
-use crate::cli::tool::import::foreign;
 use crate::cli::tool::import::keys::Keys;
+use crate::cli::tool::import::{foreign, integrity};
 use crate::cli::tool::time::{not_seconds, parse_time};
 
 /// The event name of placeholders: empty events that an import stores in place of trimmed events.
@@ -83,8 +83,12 @@ impl Line {
             let column = error.valid_up_to() + 1;
             format!("invalid UTF-8 at byte {column} of the object: save the file as UTF-8")
         })?;
-        let fields: Fields<'_> = serde_json::from_str(text)
-            .map_err(|error| foreign::invalid_object(text).unwrap_or_else(|| explain(&error)))?;
+        let fields: Fields<'_> = serde_json::from_str(text).map_err(|error| {
+            integrity::failed_dump(text.as_bytes())
+                .or_else(|| foreign::invalid_token(text, &error))
+                .or_else(|| foreign::invalid_object(text))
+                .unwrap_or_else(|| explain(&error))
+        })?;
         let needed =
             |name: &str| text_of(&fields, name)?.ok_or_else(|| format!("{name} is missing"));
         let id = |name: &str| fields.get(name).map(|json| uuid(name, json)).transpose();
@@ -155,6 +159,15 @@ impl Line {
     /// an `EERASE`.
     pub(super) fn has_notice_name(&self) -> bool {
         self.event.event_name.as_str() == NOTICE_NAME
+    }
+
+    /// Returns the ids of the erased events that a notice lists. A notice that is itself erased lists none.
+    pub(super) fn noticed_ids(&self) -> Vec<Uuid> {
+        #[derive(serde::Deserialize)]
+        struct Notice {
+            event_ids: Vec<Uuid>,
+        }
+        serde_json::from_slice(&self.event.payload).map_or(Vec::new(), |it: Notice| it.event_ids)
     }
 
     /// The size of the event with its tags.
@@ -282,8 +295,14 @@ fn bytes(fields: &Fields<'_>, [name, in_base64]: [&str; 2]) -> Result<Bytes, Str
         }
         (Some(json), None) => Ok(Bytes::copy_from_slice(json.as_bytes())),
         (None, Some(json)) => {
-            let decoded = STANDARD.decode(text(in_base64, json)?.as_bytes());
-            decoded.map(Bytes::from).map_err(|error| format!("{in_base64}: {error}"))
+            // PostgreSQL, MySQL and the `base64` program wrap their output in lines.
+            let text = text(in_base64, json)?;
+            let decoded = STANDARD
+                .decode(text.as_bytes())
+                .or_else(|_| STANDARD.decode(text.lines().map(str::trim).collect::<String>()));
+            decoded.map(Bytes::from).map_err(|_| {
+                format!("{in_base64} is not base64: {}", foreign::invalid_base64(&text))
+            })
         }
         (Some(_), Some(_)) => Err(format!("expected {name} or {in_base64}, not both")),
     }

@@ -17,6 +17,7 @@ use uuid::Uuid;
 
 use crate::base::limits::IMPORT_WINDOW;
 use crate::cli::tool::ServerArgs;
+use crate::cli::tool::import::leftovers::Leftovers;
 use crate::cli::tool::import::{Append, Kind, Line};
 use crate::cli::tool::server_info::ServerInfo;
 use crate::cli::tool::verdict::stream_of;
@@ -194,14 +195,37 @@ impl<'a> Remover<'a> {
         tell: Tell<'_>,
     ) -> Result<Vec<(Uuid, Uuid)>, PeerError> {
         events.sort_unstable();
-        let question = |&(_, event_id): &(Uuid, Uuid)| Command::EGet(EGet { event_id }).into();
-        let questions: Vec<AnyCommand> = events.iter().map(question).collect();
-        let mut replies = self.ask(&questions, tell).await?.into_iter();
+        let mut replies = self.get(&events, tell).await?.into_iter();
         events.retain(|(key, _)| {
             let stored = replies.next().and_then(|reply| TaggedEvent::read(&reply.ok()?).ok());
             !stored.is_some_and(|event| event.is_erased && event.partition_key == *key)
         });
         Ok(events)
+    }
+
+    /// Looks up `events`, which the input reports as erased, and adds those that have their content to `leftovers`.
+    pub(super) async fn find_leftovers(
+        &mut self,
+        events: &[(Uuid, Uuid)],
+        leftovers: &mut Leftovers,
+        tell: Tell<'_>,
+    ) -> Result<(), PeerError> {
+        for some in events.chunks(IMPORT_WINDOW) {
+            for (event, reply) in some.iter().zip(self.get(some, tell).await?) {
+                leftovers.examine(*event, reply);
+            }
+        }
+        Ok(())
+    }
+
+    async fn get(
+        &mut self,
+        events: &[(Uuid, Uuid)],
+        tell: Tell<'_>,
+    ) -> Result<Vec<Reply>, PeerError> {
+        let question = |&(_, event_id): &(Uuid, Uuid)| Command::EGet(EGet { event_id }).into();
+        let questions: Vec<AnyCommand> = events.iter().map(question).collect();
+        self.ask(&questions, tell).await
     }
 
     /// Checks the reply to `EERASE`. If the command is unsupported or not permitted, the events are counted for a

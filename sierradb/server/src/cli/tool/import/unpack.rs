@@ -7,12 +7,15 @@ use std::io::Write;
 
 use bytes::BytesMut;
 use flate2::write::MultiGzDecoder;
-use zstd::stream::raw::{Decoder as ZstdDecoder, InBuffer, Operation, OutBuffer};
+use zstd::stream::raw::{DParameter, Decoder as ZstdDecoder, InBuffer, Operation, OutBuffer};
 
 use crate::base::limits::{UNPACK_PIECE_BYTES, UNPACKED_PIECE_BYTES};
 
 /// The length of the longest magic number that identifies a file format.
 const MARK_BYTES: usize = 6;
+
+/// The largest window of `zstd --long`, as a power of two. By default, the decoder refuses windows above 128 MiB.
+const ZSTD_WINDOW_LOG_MAX: u32 = if usize::BITS < 64 { 30 } else { 31 };
 
 /// Unsupported file formats, with their magic numbers.
 const FOREIGN: [(&str, &[u8]); 4] = [
@@ -72,6 +75,16 @@ impl Unpack {
         if is_end { self.finish(text) } else { Ok(()) }
     }
 
+    /// Returns whether the input is known to be compressed.
+    pub(super) fn is_compressed(&self) -> bool {
+        matches!(self.packing, Packing::Gzip(_) | Packing::Zstd { .. })
+    }
+
+    /// Returns whether the input is known to need no conversion.
+    pub(super) fn is_plain_utf8(&self) -> bool {
+        !self.is_compressed() && matches!(self.encoding, Encoding::Utf8)
+    }
+
     fn unpack(&mut self, bytes: &[u8], text: &mut BytesMut) -> Result<(), String> {
         let encoding = &mut self.encoding;
         match &mut self.packing {
@@ -128,8 +141,11 @@ impl Packing {
         if head.starts_with(&[0x1F, 0x8B]) {
             return Ok(Self::Gzip(Box::new(MultiGzDecoder::new(Vec::new()))));
         }
-        if head.starts_with(&[0x28, 0xB5, 0x2F, 0xFD]) {
-            let decoder = ZstdDecoder::new().map_err(|error| error.to_string())?;
+        // The second magic number is that of a skippable frame, with which `pzstd` begins its files.
+        if matches!(head, [0x28, 0xB5, 0x2F, 0xFD, ..] | [0x50..=0x5F, 0x2A, 0x4D, 0x18, ..]) {
+            let mut decoder = ZstdDecoder::new().map_err(|error| error.to_string())?;
+            let window = DParameter::WindowLogMax(ZSTD_WINDOW_LOG_MAX);
+            decoder.set_parameter(window).map_err(|error| error.to_string())?;
             return Ok(Self::Zstd { decoder: Box::new(decoder), is_between_frames: true });
         }
         Ok(Self::None)

@@ -20,6 +20,8 @@ pub(super) struct Values {
     /// The line on which the enclosing array starts, if there is one.
     array: Option<u64>,
     open: Option<Open>,
+    /// Whether the rest of the current line is skipped, because it has an error.
+    skips_line: bool,
 }
 
 /// An object whose end was not seen yet.
@@ -43,7 +45,7 @@ pub(super) struct RawObject {
     pub(super) text: BytesMut,
 }
 
-/// An error in splitting the input, with its line number.
+/// An error in the input, with its line number.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Fault {
     pub(super) line: u64,
@@ -52,16 +54,17 @@ pub(super) struct Fault {
 
 impl Values {
     pub(super) fn new() -> Self {
-        Self { text: BytesMut::new(), line: 1, nth: 0, array: None, open: None }
+        Self { text: BytesMut::new(), line: 1, nth: 0, array: None, open: None, skips_line: false }
     }
 
-    /// Returns the next object, or `None` if more text is needed or the input has ended.
+    /// Returns the next object, or `None` if more text is needed or the input has ended. After an error, the next
+    /// call continues behind the invalid text.
     pub(super) fn next(&mut self, is_end: bool) -> Result<Option<RawObject>, Fault> {
         if self.open.is_none() {
             self.open = self.skip(is_end)?;
         }
         let Some(open) = &mut self.open else {
-            let unclosed = self.array.filter(|_| is_end);
+            let unclosed = self.array.take_if(|_| is_end);
             let cause =
                 || "the array that begins here is not closed: the file may be truncated".to_owned();
             return unclosed.map_or(Ok(None), |line| Err(Fault { line, cause: cause() }));
@@ -71,7 +74,10 @@ impl Values {
             None if is_end => self.text.len(),
             None if self.text.len() > IMPORT_MAX_BYTES => {
                 let cause = format!("the object is larger than {IMPORT_MAX_BYTES} bytes");
-                return Err(Fault { line: open.line, cause });
+                let line = open.line;
+                self.text.clear();
+                (self.open, self.skips_line) = (None, true);
+                return Err(Fault { line, cause });
             }
             None => return Ok(None),
         };
@@ -82,21 +88,38 @@ impl Values {
         Ok(Some(RawObject { line, nth, text: self.text.split_to(end) }))
     }
 
+    /// Takes back the objects on later lines that `invalid`, the last object, has swallowed for lack of a closing brace.
+    pub(super) fn recover(&mut self, mut invalid: RawObject) {
+        let Some(end) = invalid.text.windows(2).position(|it| it == b"\n{") else { return };
+        if serde_json::from_slice::<IgnoredAny>(&invalid.text).is_err() {
+            let mut rest = invalid.text.split_off(end);
+            self.line =
+                invalid.line + invalid.text.iter().filter(|it| **it == b'\n').count() as u64;
+            rest.unsplit(self.text.split());
+            self.text = rest;
+        }
+    }
+
     /// Skips whitespace, commas and array brackets up to the next object.
     fn skip(&mut self, is_end: bool) -> Result<Option<Open>, Fault> {
         let mut passed = 0;
         let line = loop {
             match self.text.get(passed) {
                 None => break None,
+                Some(b'\n') => (self.line, self.nth, self.skips_line) = (self.line + 1, 0, false),
+                Some(_) if self.skips_line => {}
                 Some(b'{') => break Some(self.line),
-                Some(b'\n') => (self.line, self.nth) = (self.line + 1, 0),
                 Some(b'[') if self.array.is_none() => self.array = Some(self.line),
                 Some(b']') if self.array.is_some() => self.array = None,
                 // 0xEF, 0xBB and 0xBF form the UTF-8 byte order mark, which can also appear in the middle of
                 // concatenated files.
                 Some(b' ' | b'\t' | b'\r' | b',' | 0xEF | 0xBB | 0xBF) => {}
                 Some(_) => match self.no_object(passed, is_end) {
-                    Some(fault) => return Err(fault),
+                    Some(fault) => {
+                        drop(self.text.split_to(passed));
+                        self.skips_line = true;
+                        return Err(fault);
+                    }
                     None => break None,
                 },
             }
@@ -121,7 +144,7 @@ impl Values {
         if !is_end && rest.len() < 4 * QUOTED_CHARACTERS && !rest.contains(&b'\n') {
             return None;
         }
-        let rest = String::from_utf8_lossy(rest);
+        let rest = String::from_utf8_lossy(rest.get(..4 * QUOTED_CHARACTERS).unwrap_or(rest));
         let quoted: String =
             rest.chars().take_while(|it| !it.is_control()).take(QUOTED_CHARACTERS).collect();
         let quoted = quoted.trim_end();

@@ -1,0 +1,155 @@
+//! `dump --ordered`: prints a prefix of the order of all events, so that a later dump can continue at its last position.
+//!
+//! The ends of the partitions are looked up one after another. An event beyond the end of its partition can therefore
+//! precede the last event of another partition. The dump includes such *late* events, and ends with the last event that
+//! is not late.
+
+use std::collections::BTreeMap;
+
+use sierradb::Feature;
+use sierradb::removal::NOTICE_NAME;
+use sierradb_protocol::command::{AllStart, AnyCommand, EAll, EAllFiltered};
+use sierradb_protocol::reply::{FoundPage, TaggedEvent, read_positioned};
+use sierradb_protocol::{
+    Cursor, ErrorCode, PartitionId, PartitionSelector, Position, Selector, Value,
+};
+
+use super::{DumpError, PAGE_EVENTS, Part, Reader, Source, warnings};
+use crate::cli::output::print_above;
+use crate::cli::tool::server_info::ServerInfo;
+use crate::data::peer::PeerError;
+use crate::data::peer::fields::{field, items};
+
+/// The position before all events, which an empty first dump reports.
+const START: Position = Position { time_ns: 0, partition: PartitionId::new(0), sequence: 0 };
+
+/// The number of late events that are held back. Beyond it, their complete transactions become part of the dump.
+const LATE_EVENTS: usize = 500;
+
+impl Reader<'_> {
+    /// Reads all partitions in their merged order, at least up to the ends in `parts`.
+    pub(super) async fn read_ordered(&mut self, parts: &[Part]) -> Result<(), DumpError> {
+        let server = ServerInfo::ask(&mut self.peer).await?;
+        let action = "an ordered dump of a cluster";
+        if server.number("node_count") != Some(1)
+            && let Some(warning) = server.flag_warning(action, Feature::Order)
+        {
+            print_above(&self.bar, &warning);
+        }
+        let mut read = self.ordered_read(self.selector.clone());
+        read.with_position = true;
+        let mut reply = self.ask_page(&read).await;
+        if self.filter.after.is_none() && is_unsupported(&reply) {
+            // The server is too old for positions, or the user may not run `EALL`, which one partition does not need.
+            self.remarks.push(warnings::ABOUT_NO_POSITION.to_owned());
+            if parts.len() <= 1 {
+                return self.read_parts(parts).await;
+            }
+            read.with_position = false;
+            reply = self.ask_page(&read).await;
+        }
+        self.print_pages(parts, read, reply?).await?;
+        if self.filter.after.is_some()
+            && !self.selector.is_empty()
+            && server.has(Feature::Redaction) != Some(false)
+            && self.may_hide_notices().await?
+        {
+            self.remarks.push(warnings::ABOUT_HIDDEN_NOTICES.to_owned());
+        }
+        Ok(())
+    }
+
+    /// Prints the pages of `read`, of which `reply` is the first.
+    async fn print_pages(
+        &mut self,
+        parts: &[Part],
+        mut read: EAllFiltered,
+        mut reply: Value,
+    ) -> Result<(), DumpError> {
+        let mut ends = BTreeMap::new();
+        for part in parts {
+            if let Source::Partition(PartitionSelector::Id(id)) = part.source {
+                ends.insert(id, part.last + 1);
+            }
+        }
+        self.last_position = read.with_position.then(|| self.filter.after.unwrap_or(START));
+        let mut late = Vec::<(TaggedEvent, Option<Position>)>::new();
+        let (mut has_skipped, mut has_gap) = (false, false);
+        loop {
+            let page = FoundPage::read(&reply)?;
+            let maps = field(&reply, "events").map(items).unwrap_or_default();
+            for (event, map) in page.events.into_iter().zip(maps) {
+                let end = ends.get(&event.partition_id).copied().unwrap_or(0);
+                let due = match late.last() {
+                    _ if event.partition_sequence < end => late.len() + 1,
+                    Some((last, _))
+                        if late.len() >= LATE_EVENTS
+                            && last.transaction_id != event.transaction_id =>
+                    {
+                        late.len()
+                    }
+                    _ => 0,
+                };
+                late.push((event, if read.with_position { read_positioned(map)? } else { None }));
+                for (event, position) in late.drain(..due) {
+                    if self.filter.fits(&event) {
+                        self.print(&event)?;
+                        (self.last_position, has_gap) = (position, has_skipped);
+                    } else {
+                        has_skipped = true;
+                    }
+                }
+            }
+            self.has_trimmed |= page.trimmed > 0;
+            let next = |id: &PartitionId| page.cursor.next.get(usize::from(id.get())).copied();
+            let passed = ends.iter().map(|(id, end)| next(id).unwrap_or(0).min(*end)).sum::<u64>();
+            self.bar.set_position(passed);
+            if !page.has_more || passed == ends.values().sum::<u64>() {
+                self.remarks.extend(has_gap.then(|| warnings::ABOUT_UNTIL.to_owned()));
+                return Ok(());
+            }
+            (read.start, read.all.cursor) = (None, page.cursor);
+            reply = self.ask_page(&read).await?;
+        }
+    }
+
+    /// Returns whether the filter leaves out the notice of an erasure after `--after`, or the user may not find out.
+    async fn may_hide_notices(&mut self) -> Result<bool, DumpError> {
+        let mut read = self.ordered_read(Selector::new().prefix(format!("{NOTICE_NAME}.")));
+        loop {
+            let reply = self.ask_page(&read).await;
+            if is_unsupported(&reply) {
+                return Ok(true);
+            }
+            let page = FoundPage::read(&reply?)?;
+            if !page.events.iter().all(|notice| self.selects(notice)) {
+                return Ok(true);
+            }
+            if !page.has_more {
+                return Ok(false);
+            }
+            // Unlike an ordered read, a plain one ends while other clients append.
+            (read.start, read.all.cursor, read.is_ordered) = (None, page.cursor, false);
+        }
+    }
+
+    fn ordered_read(&self, selector: Selector) -> EAllFiltered {
+        let all = EAll { cursor: Cursor::default(), count: Some(PAGE_EVENTS) };
+        let mut read = EAllFiltered::new(all, selector.into());
+        read.is_ordered = true;
+        read.start = self.filter.after.filter(|it| *it != START).map(AllStart::Position);
+        read.filter.since_ms = self.filter.since;
+        read
+    }
+
+    async fn ask_page(&mut self, read: &EAllFiltered) -> Result<Value, PeerError> {
+        self.peer.queue_any(&AnyCommand::EAllFiltered(read.clone()));
+        self.peer.answer().await
+    }
+}
+
+/// Returns whether the server does not know the request, or does not permit it.
+fn is_unsupported(reply: &Result<Value, PeerError>) -> bool {
+    use ErrorCode::{InvalidArg, NoPerm};
+    matches!(reply, Err(PeerError::Refused { code: ErrorCode::Err | InvalidArg | NoPerm, .. }))
+}

@@ -1,0 +1,134 @@
+//! Writes the lines of a dump so that an unfinished dump cannot be taken for a complete one.
+//!
+//! A dump has no end marker, and a killed process cannot add a line. So until the dump has succeeded, its output ends
+//! with the opening brace of the next line, which is invalid JSON. A dump that fails completes that line with the reason.
+//!
+//! A transaction is written only when it is known to be complete: when the next one begins, or when the dump succeeds.
+
+use std::io::{IsTerminal, stdout};
+
+use rustix::fs::{FileType, SeekFrom, fstat, ftruncate, seek, tell};
+use uuid::Uuid;
+
+use crate::base::debug::line::Line;
+
+/// The only field of the last line of a failed dump. Its value is the reason.
+pub(in crate::cli::tool) const FAILURE_FIELD: &str = "dump_failed";
+
+/// Complete transactions are written once they take this many bytes.
+const BUFFER_BYTES: usize = 32 << 10;
+
+/// The largest write that a pipe takes completely or not at all (`PIPE_BUF`).
+const PIPE_WRITE_BYTES: usize = if cfg!(target_os = "linux") { 4_096 } else { 512 };
+
+/// The buffered stdout of a dump.
+pub(super) struct Printer {
+    target: Target,
+    /// The text that has not been written yet.
+    buffer: Vec<u8>,
+    /// The offset in `buffer` at which the current transaction begins.
+    complete_len: usize,
+    transaction: Option<Uuid>,
+    /// Whether the opening brace with which `buffer` begins has been written.
+    is_brace_written: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Target {
+    File,
+    Pipe,
+    /// A person reads the output and the errors together, so the output needs no marks.
+    Terminal,
+}
+
+impl Printer {
+    pub(super) fn new() -> Self {
+        let target = match fstat(stdout()).map(|it| FileType::from_raw_mode(it.st_mode)) {
+            Ok(FileType::RegularFile) => Target::File,
+            _ if stdout().is_terminal() => Target::Terminal,
+            _ => Target::Pipe,
+        };
+        Self {
+            target,
+            buffer: Vec::new(),
+            complete_len: 0,
+            transaction: None,
+            is_brace_written: false,
+        }
+    }
+
+    /// Adds a JSON object as a line. `transaction` is `None` if the line is not an event.
+    pub(super) fn print(&mut self, line: &str, transaction: Option<Uuid>) -> std::io::Result<()> {
+        if transaction.is_none() || transaction != self.transaction {
+            (self.complete_len, self.transaction) = (self.buffer.len(), transaction);
+        }
+        self.push(line);
+        if self.complete_len >= BUFFER_BYTES || !self.is_brace_written {
+            let with_brace = self.target != Target::Terminal;
+            self.write_until(self.complete_len + usize::from(with_brace))?;
+            self.buffer.drain(..std::mem::take(&mut self.complete_len));
+            self.is_brace_written = with_brace;
+        }
+        Ok(())
+    }
+
+    /// Writes the rest of a successful dump.
+    pub(super) fn finish(&mut self) -> std::io::Result<()> {
+        self.write_until(self.buffer.len())
+    }
+
+    /// Drops the last transaction, which may be incomplete, and ends the output with the reason for the failure.
+    pub(super) fn fail(mut self, reason: &str) -> std::io::Result<()> {
+        self.buffer.truncate(self.complete_len);
+        if self.target != Target::Terminal {
+            let mut line = Line::new();
+            line.text(FAILURE_FIELD, reason);
+            self.push(&line.finish());
+        }
+        self.finish()
+    }
+
+    fn push(&mut self, line: &str) {
+        self.buffer.extend_from_slice(line.as_bytes());
+        self.buffer.push(b'\n');
+    }
+
+    /// Writes the buffer up to the offset `end`. After an error, `fail` writes none of its lines again.
+    fn write_until(&mut self, end: usize) -> std::io::Result<()> {
+        let all = self.buffer.get(usize::from(self.is_brace_written)..end).unwrap_or_default();
+        let mut rest = all;
+        while !rest.is_empty() {
+            let piece = if self.target == Target::Pipe { piece_for_pipe(rest) } else { rest };
+            // The standard library would split the write at the last line break.
+            match rustix::io::retry_on_intr(|| rustix::io::write(stdout(), piece)) {
+                Ok(count) => rest = rest.get(count..).unwrap_or_default(),
+                Err(error) => {
+                    self.complete_len = 0;
+                    if self.target == Target::File {
+                        // The write's error is the one to report, even if the file cannot be shortened either.
+                        take_back((all.len() - rest.len()) as u64).ok();
+                    }
+                    return Err(error.into());
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Returns the part of `text` to write next. It ends inside a line, in case the process is killed while the pipe is full.
+fn piece_for_pipe(text: &[u8]) -> &[u8] {
+    match text.split_at_checked(PIPE_WRITE_BYTES) {
+        None | Some((_, [])) => text,
+        Some(([piece @ .., b'}', b'\n'] | [piece @ .., b'}'] | piece, _)) => piece,
+    }
+}
+
+/// Removes the bytes of a partial write from the end of the output file, because a full disk can cut it after any line.
+fn take_back(bytes: u64) -> rustix::io::Result<()> {
+    let end = tell(stdout())?;
+    if u64::try_from(fstat(stdout())?.st_size) == Ok(end) {
+        ftruncate(stdout(), seek(stdout(), SeekFrom::Start(end.saturating_sub(bytes)))?)?;
+    }
+    Ok(())
+}

@@ -1,0 +1,201 @@
+//! `import --dry-run`: finds the lines that an import would refuse, and stores nothing.
+//!
+//! The reader reports the lines that it cannot parse. This module compares the other lines with each other and with the
+//! database. It assumes that each bad line will be corrected, so that one mistake is reported once.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+
+use indicatif::HumanCount;
+use sierradb_protocol::reply::TaggedEvent;
+use sierradb_protocol::{PartitionId, StreamId, Value};
+use uuid::Uuid;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use crate::cli::tool::import::Line;
+use crate::cli::tool::import::gather::Batch;
+use crate::cli::tool::import::values::Fault;
+use crate::cli::tool::settle::{ask_stored, ask_streams};
+use crate::cli::tool::verdict::{Extents, Trouble, Versions, explain_version, stream_of};
+use crate::data::peer::{Peer, PeerError};
+
+/// The maximum number of event ids that are remembered. Later ids are compared only with these, and the summary says so.
+const REMEMBERED_IDS: usize = 10_000_000;
+
+/// The state that the database would have after the lines so far.
+pub(super) struct DryRun {
+    peer: Peer,
+    versions: Versions,
+    max_transaction_bytes: Option<usize>,
+    ids: BTreeMap<(PartitionId, Uuid), FirstUse>,
+    streams: BTreeMap<(PartitionId, StreamId), Stream>,
+    /// The numbers of the lines that could not be parsed, in ascending order.
+    unparsed: Vec<u64>,
+    events: u64,
+    pub(super) errors: u64,
+}
+
+/// The first line that has an event id.
+struct FirstUse {
+    line: u64,
+    content_hash: u64,
+}
+
+struct Stream {
+    key: Uuid,
+    /// The versions that are not trimmed.
+    visible: Range<u64>,
+    last_line: u64,
+}
+
+impl DryRun {
+    pub(super) fn new(
+        peer: Peer,
+        versions: Versions,
+        max_transaction_bytes: Option<usize>,
+    ) -> Self {
+        let (ids, streams, unparsed) = (BTreeMap::new(), BTreeMap::new(), Vec::new());
+        Self { peer, versions, max_transaction_bytes, ids, streams, unparsed, events: 0, errors: 0 }
+    }
+
+    /// Returns the errors of a batch, in the order of their lines.
+    pub(super) async fn check(&mut self, batch: Batch) -> Result<Vec<Fault>, PeerError> {
+        let Batch { appends, mut faults, .. } = batch;
+        self.unparsed.extend(faults.iter().map(|fault| fault.line));
+        let mut report =
+            |line, cause: Option<String>| faults.extend(cause.map(|cause| Fault { line, cause }));
+        for append in &appends {
+            let limit = self.max_transaction_bytes.filter(|limit| append.bytes > *limit);
+            report(append.line(), limit.map(|limit| {
+                format!("the transaction is larger than {limit} bytes; raise append.max_transaction_bytes")
+            }));
+            let mut ids = BTreeSet::new();
+            for line in append.lines.iter().filter(|line| !ids.insert(line.event.event_id)) {
+                report(line.number, Some("the transaction has this event_id twice".to_owned()));
+            }
+        }
+        let lines: Vec<_> = appends.iter().flat_map(|append| &append.lines).collect();
+        let ends = ask_streams(&mut self.peer, &appends).await?;
+        let (stored, extents) = ask_stored(&mut self.peer, &lines).await?;
+        let mut postponed = Vec::new();
+        for (line, stored) in lines.into_iter().zip(&stored) {
+            self.events += u64::from(!line.is_placeholder());
+            let conflict = match self.is_known(line, stored) {
+                Ok(true) => continue,
+                result => result.err(),
+            };
+            let (name, version) = (stream_of(line), self.versions.of(line));
+            let Stream { visible, .. } = self.stream(line);
+            visible.start = extents.get(&name).map_or(visible.start, |it| it.start);
+            visible.end = ends.get(&name).map_or(0, |it| it.next).max(visible.end);
+            if !line.is_ordered && version.is_some_and(|version| version > visible.end) {
+                postponed.push((line, conflict));
+            } else {
+                report(line.number, conflict.or(self.append(line)));
+            }
+        }
+        // An import also sorts such lines within a batch.
+        postponed.sort_by_key(|(line, _)| line.version);
+        for (line, conflict) in postponed {
+            report(line.number, conflict.or(self.append(line)));
+        }
+        faults.sort_by_key(|fault| fault.line);
+        faults.dedup();
+        self.errors += faults.len() as u64;
+        Ok(faults)
+    }
+
+    /// Returns the result, with what a dry run cannot check.
+    pub(super) fn summary(&self) -> String {
+        let [events, errors, ids] =
+            [self.events, self.errors, REMEMBERED_IDS as u64].map(HumanCount);
+        let mut text = format!(
+            "events read: {events}, errors: {errors}. Nothing was stored, and the permission to write was not checked."
+        );
+        if self.ids.len() >= REMEMBERED_IDS {
+            text.push_str(&format!(" Only repetitions of the first {ids} event ids were sought."));
+        }
+        text
+    }
+
+    /// Returns whether an earlier line or the database has the same event. Fails if another event has its id. `stored` is
+    /// the `EGET` reply for that id.
+    fn is_known(&mut self, line: &Line, stored: &Value) -> Result<bool, String> {
+        let (partition, id) = (self.partition(line), line.event.event_id.unwrap_or_default());
+        let content_hash = content_hash(line, self.versions);
+        match self.ids.get(&(partition, id)) {
+            Some(first) if first.content_hash == content_hash => return Ok(true),
+            Some(FirstUse { line, .. }) => {
+                return Err(format!(
+                    "a different event on line {line} has the same event_id {id}; give one a new id"
+                ));
+            }
+            None if self.ids.len() < REMEMBERED_IDS => {
+                self.ids.insert((partition, id), FirstUse { line: line.number, content_hash });
+            }
+            None => {}
+        }
+        let Ok(event) = TaggedEvent::read(stored) else { return Ok(false) };
+        if event.partition_id != partition {
+            return Ok(false);
+        }
+        match self.versions.presence((line, stored), &Trouble::Open, &Extents::new()) {
+            Err(Trouble::Other { cause, .. }) => Err(cause),
+            _ => Ok(true),
+        }
+    }
+
+    /// Adds the event to its stream, and returns the reason why it does not fit there, if any.
+    fn append(&mut self, line: &Line) -> Option<String> {
+        let (version, name) = (self.versions.of(line), line.event.stream_id.as_str());
+        let stream = self.stream(line);
+        if stream.key != line.partition_key {
+            return Some(format!(
+                "stream {name} has another partition key on line {}, and both keys are in one partition; import into a \
+                 database with another partition.count",
+                stream.last_line
+            ));
+        }
+        let (visible, previous) = (stream.visible.clone(), stream.last_line);
+        let version = version.unwrap_or(visible.end);
+        (stream.visible.end, stream.last_line) =
+            (visible.end.max(version.saturating_add(1)), line.number);
+        // Each unparsed line since the stream's previous one may be one of its events.
+        let after = |number| self.unparsed.len() - self.unparsed.partition_point(|it| *it < number);
+        let unparsed = after(previous).saturating_sub(after(line.number + 1)) as u64;
+        let fits = version < visible.start
+            || version.checked_sub(visible.end).is_some_and(|gap| gap <= unparsed);
+        (!fits).then(|| {
+            let remedy = explain_version(line, version, &visible);
+            format!("the next version of stream {name} is {}: {remedy}", visible.end)
+        })
+    }
+
+    fn stream(&mut self, line: &Line) -> &mut Stream {
+        let entry = self.streams.entry((self.partition(line), line.event.stream_id.clone()));
+        entry.or_insert(Stream { key: line.partition_key, visible: 0..0, last_line: 0 })
+    }
+
+    fn partition(&self, line: &Line) -> PartitionId {
+        PartitionId::of_key(line.partition_key, self.peer.partitions)
+    }
+}
+
+/// Hashes everything in which two lines with one event id must agree.
+fn content_hash(line: &Line, versions: Versions) -> u64 {
+    let event = &line.event;
+    let [version, time] =
+        [versions.of(line), event.timestamp_ms].map(|it| it.unwrap_or(u64::MAX).to_le_bytes());
+    let (stream, name) = (event.stream_id.as_bytes(), event.event_name.as_bytes());
+    let parts: [&[u8]; 7] = [
+        stream,
+        name,
+        line.partition_key.as_bytes(),
+        &version,
+        &time,
+        &event.payload,
+        &event.metadata,
+    ];
+    let parts = parts.into_iter().chain(line.tags.iter().map(|tag| &**tag));
+    parts.fold(0, |hash, part| xxh3_64_with_seed(part, hash))
+}
