@@ -43,7 +43,7 @@ pub(super) enum SettleError {
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Stored {
     pub(super) new: u64,
-    /// Events that were already stored before this import began.
+    /// Events that were already stored, before this import began or by an earlier line.
     pub(super) before: u64,
     /// Events that were stored before this import began, and have since been trimmed.
     pub(super) trimmed: u64,
@@ -70,6 +70,8 @@ pub(super) struct Settler<'a> {
     peer: Option<Peer>,
     /// The last sequence of each partition before this import first appended to it.
     ends: BTreeMap<PartitionId, Option<u64>>,
+    /// The first sequence and the line of the last append that this import has stored in each partition.
+    newest: BTreeMap<PartitionId, (u64, u64)>,
     /// The first and the last ordered line that this import has stored.
     ordered_lines: Option<RangeInclusive<u64>>,
     /// Whether a duplicate id error has turned out to mean that the same events were already stored. Until then, such an
@@ -91,6 +93,7 @@ impl<'a> Settler<'a> {
             versions,
             peer: Some(peer),
             ends,
+            newest: BTreeMap::new(),
             ordered_lines: None,
             expects_duplicates: false,
             stored,
@@ -242,7 +245,14 @@ impl<'a> Settler<'a> {
     fn record(&mut self, append: &Append, placed: Placed) {
         let Placed { partition, first_sequence, is_renumbered } = placed;
         let end = self.ends.get(&partition).copied().flatten();
-        let is_new = end.is_none_or(|end| first_sequence > end);
+        let is_old = end.is_some_and(|end| first_sequence <= end);
+        // The input can have an event twice, for example if it consists of dumps that overlap.
+        let newest = self.newest.entry(partition).or_insert((0, u64::MAX));
+        let is_repeated = first_sequence <= newest.0 && append.line() > newest.1;
+        let is_new = !is_old && !is_repeated;
+        if is_new && first_sequence >= newest.0 {
+            *newest = (first_sequence, append.line());
+        }
         self.changes.is_renumbered |= is_renumbered;
         for (line, sequence) in append.lines.iter().zip(first_sequence..) {
             self.changes.has_moved |=
@@ -250,9 +260,9 @@ impl<'a> Settler<'a> {
             self.removals.add(line);
             self.count(line, |stored| if is_new { &mut stored.new } else { &mut stored.before });
         }
-        if !is_new {
+        if is_old {
             self.check_order_of_old(append);
-        } else if append.is_ordered() {
+        } else if is_new && append.is_ordered() {
             let line = append.line();
             let (first, last) =
                 self.ordered_lines.take().map_or((line, line), RangeInclusive::into_inner);

@@ -116,6 +116,8 @@ fn import_gives_specific_hints_for_foreign_export_formats() {
             "COPY of PostgreSQL has doubled",
         ),
         (r#""{""stream_id"":""s""}""#, "the JSON is quoted, as in CSV"),
+        ("# exported today\n", "JSON has no comments"),
+        ("events.jsonl\0\0\0", "an archive such as tar"),
         ("1\ts\tE\t{}\n", "not CSV, SQL or a table"),
         ("   row_to_json   \n-----------------\n {}\n(1 row)\n", "psql -At"),
         (r#"{"events":[{"stream_id":"s","event_name":"E"}]}"#, "wrapped in the field 'events'"),

@@ -167,6 +167,9 @@ pub(super) fn invalid_base64(text: &str) -> String {
 
 /// Returns a hint for input that is not a JSON object, guessing the cause from its first characters, `start`.
 pub(super) fn no_object(start: &str) -> String {
+    if ["#", "//", "/*", "```"].iter().any(|mark| start.starts_with(mark)) {
+        return "JSON has no comments or Markdown fences, so leave this line empty".to_owned();
+    }
     let cause = if start.starts_with("\"{") {
         "the JSON is quoted, as in CSV"
     } else if start.starts_with(r"\n") {

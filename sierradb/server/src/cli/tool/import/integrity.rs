@@ -3,6 +3,7 @@
 //! The checksum of a compressed file follows its data, and a dump shows only in its last line that it has failed.
 
 use bytes::{Buf, BytesMut};
+use serde::de::IgnoredAny;
 
 use crate::cli::tool::dump::FAILURE_FIELD;
 use crate::cli::tool::import::unpack::Unpack;
@@ -34,6 +35,14 @@ pub(super) async fn check_file(source: &mut Source) -> Result<(), InputError> {
         }
     }
     source.position = 0;
+    let unterminated = tail.rsplit(|byte| *byte == b'\n').next().unwrap_or_default();
+    if unterminated.len() < TAIL_BYTES
+        && unterminated.starts_with(b"{")
+        && serde_json::from_slice::<IgnoredAny>(unterminated).is_err_and(|error| error.is_eof())
+    {
+        let cause = "the object on the last line is not closed: the file is truncated, or a brace is missing";
+        return Err(fault(failed_dump(unterminated).unwrap_or_else(|| cause.to_owned())));
+    }
     let last_line = tail.trim_ascii_end().rsplit(|byte| *byte == b'\n').next();
     last_line.and_then(failed_dump).map_or(Ok(()), |cause| Err(fault(cause)))
 }

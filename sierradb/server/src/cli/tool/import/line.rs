@@ -254,7 +254,9 @@ fn text<'a>(name: &str, json: &'a str) -> Result<Cow<'a, str>, String> {
 
 fn number(name: &str, json: &str) -> Result<u64, String> {
     let digits = json.trim_matches('"');
-    digits.parse().map_err(|_| format!("{name} must be a whole number, not {json}"))
+    digits
+        .parse()
+        .map_err(|_| format!("{name} must be a whole number without a decimal point, not {json}"))
 }
 
 /// Parses the timestamp, as milliseconds or ISO 8601. A number that looks like seconds is rejected, unless the line

@@ -145,6 +145,11 @@ impl Values {
             return None;
         }
         let rest = String::from_utf8_lossy(rest.get(..4 * QUOTED_CHARACTERS).unwrap_or(rest));
+        if rest.lines().next().is_some_and(|line| line.contains('\0')) {
+            let cause = "expected a JSON object, got binary data; if the file is an archive such as tar, unpack it first, and \
+                         otherwise it is corrupt";
+            return Some(Fault { line: self.line, cause: cause.to_owned() });
+        }
         let quoted: String =
             rest.chars().take_while(|it| !it.is_control()).take(QUOTED_CHARACTERS).collect();
         let quoted = quoted.trim_end();

@@ -140,6 +140,7 @@ fn a_dump_that_loses_its_server_has_whole_transactions_and_is_refused() {
 fn a_killed_dump_is_refused() {
     let (old, new) = (with_transfers(), TestServer::start());
     let dumped = interrupted(tool(&old, "/".as_ref(), &["dump"]), |dump| dump.kill().unwrap());
+    import_file(&new, &dumped, &[]).exits(3).reports("Nothing was imported");
     import(&new, &dumped, &[]).exits(3).reports("is not closed");
     assert_whole_transfers(&dump(&new, &[]));
     import(&new, "", &[]).exits(0).reports("the input has no events");
@@ -253,6 +254,13 @@ fn an_import_names_all_events_that_were_erased_since_an_earlier_dump() {
             import(&new, &second, flags).exits(0);
         }
     }
+}
+
+#[test]
+fn an_event_that_the_file_has_twice_counts_as_new_once() {
+    let file = [line("a", 0, 1), line("a", 1, 2)].concat().repeat(2);
+    let said = import(&TestServer::start(), &file, &[]).exits(0).stderr;
+    assert_eq!(said, "4 events are stored: 2 new, 2 already present\n");
 }
 
 #[test]
