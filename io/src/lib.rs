@@ -27,6 +27,7 @@
 )]
 
 mod clock;
+mod connect;
 mod disk;
 mod file_cache;
 mod fill;
@@ -46,6 +47,8 @@ pub mod sim;
 mod task;
 
 pub use clock::{Clock, Mono, WallMs};
+#[doc(hidden)]
+pub use connect::connect_to_any;
 pub use disk::{
     DirLock, Disk, DiskError, DiskErrorKind, DiskFut, DiskOp, DurableWrite, Entry, EntryKind, File,
     OpenMode, OpenOptions, Space,

@@ -25,6 +25,9 @@ pub const LOG_PATIENCE: Duration = Duration::from_millis(100);
 /// The largest write that a pipe accepts atomically (`PIPE_BUF`).
 pub const LOG_PIECE_BYTES: usize = 4_096;
 
+/// How long a connection attempt may stay unanswered before the host's next address is tried too.
+pub const CONNECT_ATTEMPT_DELAY: Duration = Duration::from_millis(250);
+
 /// The maximum number of connections that the kernel queues until the listener accepts them. Further connection
 /// attempts are refused or retried.
 pub const LISTEN_BACKLOG: u32 = 1_024;

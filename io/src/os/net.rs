@@ -15,7 +15,7 @@ use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::runtime::Handle;
 
 use super::task::Home;
-use crate::{Fut, Listener, Net, NetError, NetErrorKind, NetFut, Stream, limits};
+use crate::{Fut, Listener, Net, NetError, NetErrorKind, NetFut, Stream, connect_to_any, limits};
 
 /// The machine's sockets. Streams start with `TCP_NODELAY` and keep-alive probes.
 #[derive(Debug)]
@@ -56,18 +56,13 @@ impl Net for OsNet {
 
     fn connect<'a>(&'a self, host: &'a str, port: u16) -> NetFut<'a, Box<dyn Stream>> {
         self.at_home(async move {
-            let mut last = NetErrorKind::UnknownHost;
-            let mut errno = None;
-            for addr in resolve(host, port).await? {
-                match TcpStream::connect(addr).await.and_then(OsStream::new) {
-                    Ok(stream) => {
-                        let stream: Box<dyn Stream> = Box::new(stream);
-                        return Ok(stream);
-                    }
-                    Err(error) => (last, errno) = (kind_of(&error), error.raw_os_error()),
-                }
-            }
-            Err(NetError { op: "connect", addr: format!("{host}:{port}"), kind: last, errno })
+            let connect = |addr| async move { OsStream::new(TcpStream::connect(addr).await?) };
+            let stream = connect_to_any(resolve(host, port).await?, connect, tokio::time::sleep)
+                .await
+                .expect("`resolve` returns at least one address")
+                .map_err(|error| net_error("connect", &format_args!("{host}:{port}"), &error))?;
+            let stream: Box<dyn Stream> = Box::new(stream);
+            Ok(stream)
         })
     }
 

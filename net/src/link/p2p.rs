@@ -14,9 +14,9 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Mutex, PoisonError};
 
 use libp2p::{PeerId, identity, noise};
-use sierradb_io::{Fut, Io};
+use sierradb_io::{Fut, Io, connect_to_any};
 
-use super::address::{host_and_port, multiaddr};
+use super::address::{host_and_port, multiaddr, socket_addr};
 use super::finder::{Finder, Finding};
 use super::secure::secure;
 use super::wires::{Arriving, LinkPort, NoWire, Wire, Wires};
@@ -87,18 +87,12 @@ impl P2p {
 impl Wires for P2p {
     fn connect<'a>(&'a self, address: &'a str) -> Fut<'a, Result<Wire, NoWire>> {
         Box::pin(async move {
-            let addresses = match self.look_up(address) {
-                Some(found) => found.await.map_err(NoWire::Failed)?,
-                None => vec![address.to_owned()],
-            };
-            let mut last = NoWire::Failed("DNS returned no usable address".to_owned());
-            for address in addresses {
-                match self.dial(&address).await {
-                    Ok(wire) => return Ok(wire),
-                    Err(error) => last = error,
-                }
-            }
-            Err(last)
+            let Some(found) = self.look_up(address) else { return self.dial(address).await };
+            let found = found.await.map_err(NoWire::Failed)?;
+            let found = found.iter().filter_map(|it| socket_addr(it)).collect();
+            let dial = |address| async move { self.dial(&multiaddr(address)).await };
+            let wire = connect_to_any(found, dial, |delay| self.io.sleep(delay)).await;
+            wire.unwrap_or_else(|| Err(NoWire::Failed("DNS returned no usable address".to_owned())))
         })
     }
 

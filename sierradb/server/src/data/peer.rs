@@ -69,7 +69,7 @@ impl PeerError {
 /// A client connection to a server.
 pub(crate) struct Peer {
     io: Io,
-    stream: Box<dyn Stream>,
+    pub(super) stream: Box<dyn Stream>,
     address: String,
     requests: BytesMut,
     pub(crate) replies: BytesMut,

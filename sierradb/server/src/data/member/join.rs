@@ -153,8 +153,9 @@ async fn ask(
     // The host listens on a wildcard address, so use the IP address at which we reached it.
     if listens.ip().is_unspecified()
         && let Some((host, port)) = split_address(server.address())
-        && let Ok(found) = io.net().resolve(host, port).await
+        && let Ok(mut found) = io.net().resolve(host, port).await
     {
+        found.sort_by_key(|it| it.ip() != peer.stream.peer_addr().ip());
         let is_alike = |it: &&SocketAddr| it.is_ipv4() == listens.is_ipv4();
         let asked = found.iter().find(is_alike).or(found.first());
         listens.set_ip(asked.map_or(listens.ip(), SocketAddr::ip));
