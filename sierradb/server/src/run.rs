@@ -31,6 +31,7 @@ use crate::base::debug::Debug;
 use crate::base::host;
 use crate::base::limits::{DRAIN_TIMEOUT, OUTPUT_LEAST_BYTES};
 use crate::base::metrics::Metrics;
+use crate::base::paths::{self, DATABASE_FILES};
 use crate::base::slow::Slow;
 use crate::base::start_error::{StartError, resolve};
 use crate::base::tuning::Tuning;
@@ -85,6 +86,8 @@ impl Server {
     }
 
     async fn open(io: Io, mut config: Config) -> Result<Self, StartError> {
+        let checked = paths::check(&io, "the data directory", &config.dir, DATABASE_FILES).await;
+        config.warnings.extend(checked.map_err(|text| StartError::Config { text })?);
         let dir = config.dir.display();
         tracing::info!(target: "sierradb", "SierraDB {}, data directory {dir}", env!("CARGO_PKG_VERSION"));
         for warning in &config.warnings {

@@ -20,6 +20,7 @@ use crate::base::config::{self, Config, Kind, keys};
 use crate::base::debug::op_log::{OPS, OPS_FORMAT};
 use crate::base::debug::{EVENTS, ring};
 use crate::base::limits::{ASK_TIMEOUT, DEBUG_GATHER_TIME, MAX_HASHED_BYTES};
+use crate::base::paths;
 use crate::cli::flags::ServeFlags;
 use crate::cli::offline::{Progress, as_json};
 use crate::cli::output::{DONE, fail};
@@ -40,6 +41,11 @@ pub async fn run_debug_bundle(io: &Io, args: &BundleArgs) -> std::io::Result<u8>
         return fail(
             "--redact names is not implemented: use payloads (stream ids and event names stay readable) or none",
         );
+    }
+    match paths::check(io, "--out", Path::new(&args.out), &[]).await {
+        Ok(None) => {}
+        Ok(Some(warning)) => writeln!(std::io::stderr(), "warning: {warning}")?,
+        Err(error) => return fail(error),
     }
     match write(io, args).await {
         Ok((list, len)) => {
