@@ -29,6 +29,8 @@ BACKOFF_MIN_SECONDS = 0.02
 BACKOFF_MAX_SECONDS = 1.0
 # How long the client waits for a connection or a reply, unless the URL says otherwise.
 SOCKET_TIMEOUT_SECONDS = 15.0
+# After this time, a host's next address is tried. It doubles each time that an address is silent.
+CONNECT_ATTEMPT_SECONDS = 0.25
 
 
 def check_text(what: str, text: str) -> str:

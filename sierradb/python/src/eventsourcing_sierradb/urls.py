@@ -6,6 +6,10 @@ from typing import Any
 
 import redis
 
+from .connections import Connection, TlsConnection
+
+_CLASSES = {redis.Connection: Connection, redis.SSLConnection: TlsConnection}
+
 # A password can contain a comma, so a comma separates URLs only if a scheme follows it.
 _SEPARATOR = re.compile(r"\s*,\s*(?=[a-z]+://)", re.IGNORECASE)
 
@@ -26,5 +30,6 @@ def create_pools(url: str | Sequence[str], **options: Any) -> list[redis.Connect
                 f"URL {number} of {len(urls)} is invalid: write each one as "
                 "redis://[user:password@]host:port[?option=value], or with rediss:// for TLS"
             )
+        pool.connection_class = _CLASSES.get(pool.connection_class, pool.connection_class)
         pools.append(pool)
     return pools

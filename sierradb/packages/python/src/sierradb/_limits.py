@@ -8,6 +8,8 @@ TIMEOUT_SECONDS = 30.0
 ATTEMPTS_PER_TIMEOUT = 3
 RETRY_PAUSE_MIN_SECONDS = 0.02
 RETRY_PAUSE_MAX_SECONDS = 1.0
+# After this time, a host's next address is tried. It doubles each time that an address is silent.
+CONNECT_ATTEMPT_SECONDS = 0.25
 
 # Further requests wait for a connection until their timeout. Further idle connections are closed.
 CONNECTIONS_MAX = 32

@@ -17,9 +17,7 @@ from concurrent.futures import Future
 from contextlib import suppress
 from typing import Any, Protocol, TypeVar
 
-import redis
-import redis.asyncio
-
+from ._connections import AsyncConnection, AsyncTlsConnection, Connection, TlsConnection
 from ._errors import Invalid
 from ._limits import TICK_SECONDS
 from ._options import Address
@@ -120,7 +118,7 @@ class Threads:
 
 class _BlockingLink:
     def __init__(self, address: Address, timeout: float) -> None:
-        cls: Any = redis.SSLConnection if address.is_tls else redis.Connection
+        cls: Any = TlsConnection if address.is_tls else Connection
         self.address = address
         self.connection = cls(
             socket_timeout=timeout, socket_connect_timeout=timeout, **address.arguments
@@ -199,7 +197,7 @@ class Tasks:
 
 class _AsyncLink:
     def __init__(self, address: Address, timeout: float) -> None:
-        cls: Any = redis.asyncio.SSLConnection if address.is_tls else redis.asyncio.Connection
+        cls: Any = AsyncTlsConnection if address.is_tls else AsyncConnection
         self.address = address
         # The timeout of redis-py uses wait_for, which costs a task for each request.
         self.connection = cls(socket_timeout=None, socket_connect_timeout=None, **address.arguments)
