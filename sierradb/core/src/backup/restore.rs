@@ -24,6 +24,7 @@ use super::trims::Trims;
 use crate::base::error::OpenError;
 use crate::base::features::{Feature, Features};
 use crate::base::limits::{RESTORE_REPORT_INTERVAL, RESTORE_SEALS};
+use crate::base::note::NoteStream;
 use crate::base::options::{DatabaseOptions, Preallocate};
 use crate::bucket::running::Bucket;
 use crate::directory::data_dir::bucket_dir;
@@ -36,6 +37,10 @@ use crate::replica::Membership;
 use crate::segment::file::{ActiveSegment, SegmentFile};
 use crate::segment::frame;
 use crate::store::database::Database;
+use crate::{Direction, EventRecord, ReadRange};
+
+/// [`Restored::user_notes`] omits the notes before this many.
+const MAX_USER_NOTES: usize = 1_024;
 
 /// Options that select the snapshot to restore and how corruption is handled.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -69,6 +74,9 @@ pub struct Restored {
     pub key_rule: KeyRule,
     /// Whether the database stores its users in its log, so that they were restored too.
     pub has_users: bool,
+    /// The last notes with the users, newest first, which only the server can interpret. Empty if they are unreadable.
+    #[doc(hidden)]
+    pub user_notes: Vec<EventRecord>,
     /// The time of the backup's newest snapshot, in ms since 1970. Erasures after that time must be repeated.
     pub erasures_until_ms: u64,
     /// Whether corruption may have hidden erasures that the backup had not applied yet. If so, erasures from before
@@ -94,6 +102,7 @@ impl Restored {
             missing_events: 0,
             key_rule,
             has_users: features.contains(Feature::Users),
+            user_notes: Vec::new(),
             erasures_until_ms: mirror
                 .catalog
                 .moments()
@@ -287,6 +296,7 @@ async fn build(
     }
     let (events, fork) = (count_events(&database), fork_of(&database, &moment));
     let (features, key_rule) = (database.needed_features().await, database.key_rule());
+    let user_notes = read_user_notes(&database).await.unwrap_or_default();
     database.close().await;
     // Add the backup's erasure and trim feature flags: an older snapshot can contain redacted events, yet end before
     // the log record that enabled redaction.
@@ -310,6 +320,7 @@ async fn build(
         trimmed_later,
         missing_events,
         may_miss_erasures,
+        user_notes,
         ..complete
     })
 }
@@ -405,6 +416,7 @@ async fn finish_committed(
     };
     let is_same = fork_of(&database, &moment) == fork && events.as_ref() == Some(&moment.events);
     let mut restored = Restored::complete(mirror, moment, database.key_rule(), database.features());
+    restored.user_notes = read_user_notes(&database).await.unwrap_or_default();
     database.close().await;
     if !is_same {
         return Err(not_empty());
@@ -414,6 +426,12 @@ async fn finish_committed(
     (restored.may_miss_erasures, restored.trimmed_later) = summarize(&removals);
     staging::finish(io, dir).await;
     Ok(restored)
+}
+
+async fn read_user_notes(database: &Database) -> Option<Vec<EventRecord>> {
+    let range = ReadRange { direction: Direction::Backward, ..ReadRange::from(0, MAX_USER_NOTES) };
+    let (partition, stream) = (database.hidden_partition(0)?, NoteStream::Users.id());
+    Some(database.with_notes().read_stream(partition, &stream, range).await.ok()?.events)
 }
 
 async fn open(io: &Io, dir: &Path, sizes: &DatabaseOptions) -> Result<Database, OpenError> {

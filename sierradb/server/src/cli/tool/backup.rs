@@ -29,6 +29,7 @@ use crate::cli::tool::console::{Console, Stdio};
 use crate::cli::tool::time::{format_time, parse_age};
 use crate::cli::tool::{ServerArgs, parse_time};
 use crate::services::groups::ProgressSplitter;
+use crate::services::users::requires_login;
 
 /// Arguments of `backup`.
 #[derive(Debug, Clone, Args)]
@@ -91,7 +92,7 @@ pub async fn run_backup_on(
     args: &BackupArgs,
     console: &dyn Console,
 ) -> std::io::Result<u8> {
-    let target = match Target::open(io, &args.target, console) {
+    let target = match Target::open(io, &args.target, console).await {
         Ok(target) => target,
         Err(error) => return fail(console, &error, ""),
     };
@@ -152,9 +153,10 @@ pub async fn run_restore_on(
     args: &RestoreArgs,
     console: &dyn Console,
 ) -> std::io::Result<u8> {
-    let target = match target::require_local(&args.dir)
-        .and_then(|()| Target::open(io, &args.target, console))
-    {
+    if let Err(error) = target::require_local(io, &args.dir, console).await {
+        return fail(console, &error, "");
+    }
+    let target = match Target::open(io, &args.target, console).await {
         Ok(target) => target,
         Err(error) => return fail(console, &error, ""),
     };
@@ -320,15 +322,28 @@ fn print_restored(
             "Trims and retention rules continue when the server starts. To undo one, start it with a long trim.grace_ms."
         )?;
     }
-    let users = match has_users {
-        true => {
+    if *has_users {
+        writeln!(
+            out,
             "The stored users and their password hashes are those of this snapshot, so repeat any later changes of users. Backups do not include auth.password and auth.users."
+        )?;
+        match requires_login(&restored.user_notes) {
+            Some(true) => {}
+            Some(false) => writeln!(
+                out,
+                "This snapshot has no password for the user default: the restored server requires no login until you set auth.password."
+            )?,
+            None => writeln!(
+                out,
+                "Unless the stored users protect the user default, the restored server requires no login until you set auth.password."
+            )?,
         }
-        false => {
+    } else {
+        writeln!(
+            out,
             "This snapshot has no users: the restored server requires no login until you copy users.acl or set auth.password."
-        }
-    };
-    writeln!(out, "{users}")?;
+        )?;
+    }
     writeln!(
         out,
         "New events will reuse the sequences and versions after this snapshot, so a follower whose stored position or cursor is \

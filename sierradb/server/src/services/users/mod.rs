@@ -32,6 +32,7 @@ mod user;
 pub(crate) use apply::{UserService, apply_change, reload_users, share_users};
 pub use fuzz::check_rules;
 pub use notes::fuzz::check_user_notes;
+pub(crate) use notes::requires_login;
 pub(crate) use registry::Users;
 pub use sources::fuzz::{UsersInput, check_users_file};
 pub(crate) use sources::{Change, Edit};

@@ -19,6 +19,7 @@ use sierradb_io::{Io, mutant};
 use sierradb_protocol::Refusal;
 
 use super::stamp::Position;
+use crate::base::config::DEFAULT_USER;
 use crate::base::knobs::USERS_CHANGES_PER_REPLACEMENT;
 use crate::base::limits::USERS_NOTE_MAX_BYTES;
 use crate::data::store::Store;
@@ -205,6 +206,18 @@ impl Notes<'_> {
 /// Returns the expected version for appending to a stream that has exactly `count` records.
 pub(super) fn after(count: u64) -> ExpectedVersion {
     count.checked_sub(1).map_or(ExpectedVersion::Empty, ExpectedVersion::Exact)
+}
+
+/// Returns whether the users in `notes`, which begin with the newest record, make clients log in even without
+/// `auth.password`. Returns `None` if these records do not contain all users.
+pub(crate) fn requires_login(notes: &[EventRecord]) -> Option<bool> {
+    let (_, start, _) = split(notes.iter().find(|it| it.event_name != PART)?)?;
+    let count = notes.iter().position(|it| it.stream_version == start)? + 1;
+    let mut reader = Reader::default();
+    notes.iter().take(count).rev().try_for_each(|note| reader.add(note, start))?;
+    let is_open =
+        |line: &str| ["on", "nopass"].iter().all(|flag| line.split(' ').any(|it| it == *flag));
+    Some(reader.lines?.get(DEFAULT_USER).is_some_and(|line| !is_open(line)))
 }
 
 /// Rebuilds the shared users from a full snapshot and the change records that follow it in the log.

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use sierradb_protocol::Value;
 
-use crate::process::{Process, TestDir, command, run, until};
+use crate::process::{Outcome, Process, TestDir, command, run, until};
 use crate::resp::{Fields, text};
 
 const ONE_SMALL_LOG: [(&str, &str); 2] =
@@ -207,4 +207,52 @@ fn repair_warns_if_the_bucket_is_still_corrupt_afterwards() {
     assert!(said.contains("warning: the bucket is still corrupt in segment 1 "), "{said}");
     assert!(!done(dir, line).contains("warning"));
     assert!(done(dir, line).contains("nothing to repair"));
+}
+
+#[test]
+fn a_mistyped_url_or_an_unexpanded_path_is_refused_unless_it_is_in_use() {
+    let dir = &TestDir::new();
+    let server = Process::start(dir, &ONE_SMALL_LOG);
+    let addr = &server.addr.to_string();
+    let serve = |path| command(dir, &["--dir", path, "--client-address", "127.0.0.1:0"]);
+    done(dir, &format!("backup mirror --server {addr}"));
+    for path in ["s3:/bucket/x", "s3:bucket", "~/x", "$HOME/x", "-"] {
+        for args in [
+            &["backup", path, "--server", addr][..],
+            &["restore", "mirror", path],
+            &["debug-bundle", "--dir", "data", "--out", path, "--server", addr],
+        ] {
+            Outcome::of(&mut command(dir, args)).exits(3).says("write a local path in full");
+        }
+        Process::spawn(&mut serve(path)).read_log_until("write a local path in full");
+    }
+    assert_eq!(std::fs::read_dir(&**dir).unwrap().count(), 2);
+
+    assert!(!done(dir, &format!("backup ./s3:/bucket/x --server {addr}")).contains("warning"));
+    run(dir, &format!("backup s3:/bucket/x --server {addr}")).exits(0).reports("used literally");
+    done(dir, "restore s3:/bucket/x ./~/x");
+    assert!(
+        Process::spawn(serve("~/x").envs(ONE_SMALL_LOG)).ready().log().contains("used literally")
+    );
+}
+
+#[test]
+fn a_restore_with_stored_users_says_whether_the_server_requires_no_login() {
+    let dir = &TestDir::new();
+    let server = Process::start(dir, &[("SIERRA_AUTH_PASSWORD", "pw")]);
+    let mut client = server.connect();
+    client.ok("AUTH pw");
+    client.call("EAPPEND order-1 Placed");
+    for (change, is_open) in [("reader on >other", true), ("default -eerase", false)] {
+        client.ok(&format!("ACL SETUSER {change}"));
+        done(dir, &format!("backup mirror --password pw --server {}", server.addr));
+        let said = done(dir, &format!("restore mirror {is_open}/data"));
+        assert!(said.contains("The stored users") && !said.contains("Unless"), "{said}");
+        assert_eq!(said.contains("the restored server requires no login"), is_open, "{said}");
+        let restored = Process::start(&dir.join(is_open.to_string()), &[]);
+        match is_open {
+            true => assert_eq!(restored.resp3().call("ESCAN order-1 - +").list("events").len(), 1),
+            false => assert!(restored.connect().refused("DBSIZE").starts_with("NOAUTH")),
+        }
+    }
 }

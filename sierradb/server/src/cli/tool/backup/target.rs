@@ -1,5 +1,6 @@
 //! Interprets the argument that names a backup: a directory or an `s3://` URL.
 
+use std::io::Write;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -8,6 +9,7 @@ use sierradb_io::{Io, ObjectError, Objects};
 
 #[cfg(feature = "s3")]
 use super::s3::connect;
+use crate::base::paths::{self, BACKUP_FILES, DATABASE_FILES};
 use crate::cli::tool::Console;
 
 /// A backup, with the client for its object store if it is not a directory.
@@ -17,12 +19,19 @@ pub(super) struct Target<'a> {
 }
 
 impl<'a> Target<'a> {
-    pub(super) fn open(
+    pub(super) async fn open(
         io: &Io,
         name: &'a Path,
         console: &dyn Console,
     ) -> Result<Self, BackupError> {
-        let Some((scheme, rest)) = split_url(name) else { return Ok(Self { name, objects: None }) };
+        let Some((scheme, rest)) = split_url(name) else {
+            let checked = paths::check(io, "the backup's path", name, BACKUP_FILES).await;
+            warn(
+                console,
+                checked.map_err(|it| invalid(&format!("{it}, or use s3://BUCKET/PREFIX")))?,
+            );
+            return Ok(Self { name, objects: None });
+        };
         let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
         let is_bucket = !bucket.is_empty()
             && bucket.chars().all(|it| it.is_ascii_alphanumeric() || "-._".contains(it));
@@ -45,13 +54,26 @@ impl<'a> Target<'a> {
     }
 }
 
-/// Fails if the data directory of a restore is a URL.
-pub(super) fn require_local(dir: &Path) -> Result<(), BackupError> {
-    match split_url(dir) {
-        Some(_) => Err(invalid(
+/// Fails if the data directory of a restore is a URL, or another path that was not meant literally.
+pub(super) async fn require_local(
+    io: &Io,
+    dir: &Path,
+    console: &dyn Console,
+) -> Result<(), BackupError> {
+    if split_url(dir).is_some() {
+        return Err(invalid(
             "a restore needs a local data directory; name the backup first, and then the directory",
-        )),
-        None => Ok(()),
+        ));
+    }
+    let checked = paths::check(io, "the data directory", dir, DATABASE_FILES).await;
+    warn(console, checked.map_err(|it| invalid(&it))?);
+    Ok(())
+}
+
+fn warn(console: &dyn Console, warning: Option<String>) {
+    if let Some(warning) = warning {
+        // A closed stderr must not prevent a backup.
+        writeln!(console.err(), "warning: {warning}").unwrap_or_default();
     }
 }
 
