@@ -33,6 +33,12 @@ pub trait Objects: fmt::Debug + Send + Sync {
 
     /// Deletes an object if it exists.
     fn delete<'a>(&'a self, key: &'a str) -> ObjectFut<'a, ()>;
+
+    /// Returns whether the store may hold old versions of objects, judging by its settings and by the object with
+    /// this key. Returns `None` if neither tells. This is an alternative to [`Revision::is_versioned`].
+    fn keeps_versions<'a>(&'a self, _key: &'a str) -> ObjectFut<'a, Option<bool>> {
+        Box::pin(std::future::ready(Ok(None)))
+    }
 }
 
 /// The result of a read.
@@ -49,7 +55,7 @@ pub struct Object {
 pub struct Revision {
     /// The entity tag of the new content.
     pub tag: String,
-    /// Whether the store keeps this content after it is replaced or deleted.
+    /// Whether the store is known to keep this content after it is replaced or deleted.
     pub is_versioned: bool,
 }
 

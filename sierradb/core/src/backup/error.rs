@@ -60,4 +60,10 @@ pub enum BackupError {
     Unconditional { dir: PathBuf },
     #[error("cannot restore with {bucket_count} buckets: {cause}")]
     Split { bucket_count: u16, cause: String },
+    #[error("the server of {dir} refuses a write although its If-Match or If-None-Match condition holds; use a server that supports conditional writes, and no proxy that caches replies or changes entity tags", dir = dir.display())]
+    ConditionRefused { dir: PathBuf },
+    #[error(
+        "the new snapshot is complete, but {count} obsolete objects remain, which can hold erased or pruned content until a later run deletes them: {cause}"
+    )]
+    Undeleted { count: usize, cause: String },
 }

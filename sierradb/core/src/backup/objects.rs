@@ -22,15 +22,19 @@ mod writer;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use bytes::Bytes;
-use sierradb_io::{DiskError, DiskErrorKind, DiskOp, Io, Objects, Precondition};
+use sierradb_io::{DiskError, DiskErrorKind, DiskOp, Io, ObjectError, Objects, Precondition};
 
 use self::pieces::{Piece, Pieces, SegmentId, folder_of};
 pub(super) use self::writer::PieceWriter;
 use super::error::BackupError;
 use super::files::Listing;
 use super::report::Corruption;
+
+/// Once failed deletions have taken this long, a run leaves all further deletions to the next run.
+const FAILED_DELETIONS_TIME: Duration = Duration::from_secs(60);
 
 /// Where a backup is stored.
 #[derive(Debug, Clone, Copy)]
@@ -90,6 +94,9 @@ struct MirrorState {
     is_writing: bool,
     /// The keys of the pieces that this run has begun to upload.
     uploaded: BTreeSet<String>,
+    /// The keys that this run has failed to delete, with the error unless it has not tried.
+    undeleted: BTreeMap<String, Option<ObjectError>>,
+    failed_deletions_time: Duration,
     /// The two pieces that were read last, because a read can span a boundary.
     recent: VecDeque<Arc<reader::Unpacked>>,
     /// The first corrupt piece that was found in each segment.
@@ -152,11 +159,40 @@ impl ObjectMirror {
         bytes: Option<Bytes>,
     ) -> Result<(), DiskError> {
         let key = folder_of(bucket_id) + name;
-        let outcome = match bytes {
-            Some(bytes) => self.objects.put(&key, bytes, Precondition::Any).await.map(drop),
-            None => self.objects.delete(&key).await,
-        };
-        outcome.map_err(|it| self.failed(DiskOp::Write, it.into()))
+        let failed = |error: ObjectError| self.failed(DiskOp::Write, error.into());
+        if let Some(bytes) = bytes {
+            self.objects.put(&key, bytes, Precondition::Any).await.map_err(failed)?;
+        } else if self.objects.get(&key, None).await.map_err(failed)?.is_some() {
+            self.delete(key).await;
+        }
+        Ok(())
+    }
+
+    /// Deletes an object. A failure must not keep new events out of the backup, so only
+    /// [`Self::require_deleted`] reports it.
+    async fn delete(&self, key: String) {
+        {
+            let mut state = self.state();
+            if state.undeleted.contains_key(&key)
+                || state.failed_deletions_time >= FAILED_DELETIONS_TIME
+            {
+                state.undeleted.entry(key).or_default();
+                return;
+            }
+        }
+        let began = self.io.clock().now();
+        if let Err(error) = self.objects.delete(&key).await {
+            let mut state = self.state();
+            state.failed_deletions_time += self.io.clock().now().since(began);
+            state.undeleted.insert(key, Some(error));
+        }
+    }
+
+    /// Fails if this run has left an object that it should have deleted.
+    pub(super) fn require_deleted(&self) -> Result<(), BackupError> {
+        let state = self.state();
+        let Some(error) = state.undeleted.values().flatten().next() else { return Ok(()) };
+        Err(BackupError::Undeleted { count: state.undeleted.len(), cause: error.to_string() })
     }
 
     /// Keeps `cause` for [`explain`], and returns an error that no reader mistakes for corruption.

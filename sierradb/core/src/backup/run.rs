@@ -146,6 +146,7 @@ pub async fn back_up_to(
         drop(objects.withdraw().await); // if this fails, the next run deletes the uploads
     }
     let added = added?;
+    run.objects.as_deref().map_or(Ok(()), ObjectMirror::require_deleted)?;
     disk.report(run.on_report);
     Ok(BackedUp { moment, added })
 }

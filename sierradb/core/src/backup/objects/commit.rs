@@ -1,6 +1,5 @@
 //! Reads and writes the catalog of a mirror in object storage, and deletes the pieces that it no longer lists.
 
-use bytes::Bytes;
 use sierradb_io::{Precondition, mutant};
 
 use super::ObjectMirror;
@@ -17,6 +16,13 @@ const FORMAT: &str = "3";
 
 /// The object on which a run tests that the store enforces preconditions.
 const TEST_NAME: &str = "write-test";
+
+/// The content of that object once the bucket has had versioning. The old versions stay if versioning is suspended, but
+/// new objects show no sign of them.
+const VERSIONED: &str = "versioned\n";
+
+/// An entity tag that no object has.
+const WRONG_TAG: &str = "00000000000000000000000000000000";
 
 /// How many objects are examined to decide whether a prefix is empty.
 const SAMPLED_OBJECTS: usize = 16;
@@ -86,18 +92,35 @@ impl ObjectMirror {
         if let (None, Some((name, _))) = (&catalog, found.pop()) {
             return Err(BackupError::NotEmpty { dir: self.url.clone(), name });
         }
-        let test =
-            |precondition| self.objects.put(TEST_NAME, Bytes::from_static(b"test\n"), precondition);
-        if test(Precondition::Any).await?.is_some_and(|it| it.is_versioned) {
+        if self.write_test_object().await? {
             on_report(Report::VersionsKept);
         }
-        for precondition in [Precondition::Absent, Precondition::Matches(format!("\"{:032}\"", 0))]
-        {
-            if test(precondition).await?.is_some() {
-                return Err(BackupError::Unconditional { dir: self.url.clone() });
-            }
-        }
+        self.require_enforced(Precondition::Absent).await?;
+        self.require_enforced(Precondition::Matches(format!("\"{WRONG_TAG}\""))).await?;
         Ok(catalog)
+    }
+
+    /// Writes the test object, and returns whether the store may hold old versions of objects.
+    async fn write_test_object(&self) -> Result<bool, BackupError> {
+        let was_versioned = match self.objects.keeps_versions(TEST_NAME).await? {
+            Some(known) => known,
+            None => {
+                self.objects.get(TEST_NAME, None).await?.is_some_and(|it| it.bytes == VERSIONED)
+            }
+        };
+        let content = if was_versioned { VERSIONED } else { "test\n" };
+        let written = self.objects.put(TEST_NAME, content.into(), Precondition::Any).await?;
+        Ok(was_versioned
+            || written.is_some_and(|it| it.is_versioned)
+            || self.objects.keeps_versions(TEST_NAME).await? == Some(true))
+    }
+
+    /// Fails if the store accepts a precondition that the test object does not meet.
+    async fn require_enforced(&self, precondition: Precondition) -> Result<(), BackupError> {
+        match self.objects.put(TEST_NAME, "test\n".into(), precondition).await? {
+            Some(_) => Err(BackupError::Unconditional { dir: self.url.clone() }),
+            None => Ok(()),
+        }
     }
 
     /// Raises the epoch, and deletes what earlier runs have left behind.
@@ -159,7 +182,7 @@ impl ObjectMirror {
             let is_earlier = epoch_of(&key).is_some_and(|it| it < epoch)
                 && !mutant!(self.io, replaced_pieces_kept);
             if !listed.contains(&key) && (is_earlier || self.state().uploaded.contains(&key)) {
-                self.objects.delete(&key).await?;
+                self.delete(key).await;
             }
         }
         Ok(())
@@ -174,7 +197,7 @@ impl ObjectMirror {
             unlisted = &unlisted - &pieces.keys();
         }
         for key in unlisted {
-            self.objects.delete(&key).await?;
+            self.delete(key).await;
         }
         Ok(())
     }
@@ -192,21 +215,39 @@ impl ObjectMirror {
             catalog.text_as(FORMAT),
             self.random()
         ));
-        let precondition = tag.map_or(Precondition::Absent, Precondition::Matches);
-        if let Some(revision) = self.objects.put(name, bytes.clone(), precondition).await? {
-            return Ok(Some(revision.tag));
+        let mut sent = tag.clone();
+        let expected = tag.as_deref().map(unquoted);
+        loop {
+            let precondition = sent.clone().map_or(Precondition::Absent, Precondition::Matches);
+            if let Some(revision) = self.objects.put(name, bytes.clone(), precondition).await? {
+                return Ok(Some(revision.tag));
+            }
+            let found = self.objects.get(name, None).await?;
+            if found.as_ref().map(|it| unquoted(&it.tag)) != expected {
+                // The write has succeeded after all if only its reply was lost, and its retry was refused.
+                return Ok(found.filter(|it| it.bytes == bytes).map(|it| it.tag));
+            }
+            if sent.as_deref() == expected {
+                return Err(BackupError::ConditionRefused { dir: self.url.clone() });
+            }
+            // Nobody has changed the object. Some stores match only tags without quotes, but others might ignore those.
+            self.require_enforced(Precondition::Matches(WRONG_TAG.to_owned())).await?;
+            sent = expected.map(str::to_owned);
         }
-        // The write has succeeded after all if only its reply was lost, and its retry was refused.
-        Ok(self.objects.get(name, None).await?.filter(|it| it.bytes == bytes).map(|it| it.tag))
     }
 
     /// Returns whether another run has written the catalog since this one read or wrote it.
     pub(super) async fn is_superseded(&self) -> Result<bool, BackupError> {
         let tag = self.objects.get(CATALOG_NAME, None).await?.map(|it| it.tag);
-        Ok(tag != self.state().tag)
+        Ok(tag.as_deref().map(unquoted) != self.state().tag.as_deref().map(unquoted))
     }
 
     pub(super) fn superseded(&self) -> BackupError {
         BackupError::Superseded { dir: self.url.clone() }
     }
+}
+
+/// Removes the quotes of an entity tag, and the prefix with which a proxy may have marked it as weak.
+fn unquoted(tag: &str) -> &str {
+    tag.trim_start_matches("W/").trim_matches('"')
 }

@@ -1,82 +1,71 @@
-//! Backs up to a real S3 server, SeaweedFS. The simulator covers outages, corruption and concurrent runs.
+//! Backs up to real S3 servers, SeaweedFS and MinIO. The simulator covers outages, corruption and concurrent runs.
 
-use std::io::{Read, Write};
-use std::net::TcpStream;
+#![cfg(feature = "s3")]
+
+mod provider;
+
+use std::io::Read;
 use std::path::Path;
-use std::process::{Child, Stdio};
 
-use crate::clients::programs::program;
-use crate::process::{Outcome, Process, TestDir, command, until};
+use self::provider::{Action, Provider, SECRET};
+use crate::process::{Outcome, Process, TestDir, command, run_at};
 use crate::resp::Fields;
 
-const SECRET: &str = "very-secret-key";
-
-/// A SeaweedFS server on free local ports, with the bucket `backups`. It is killed when this is dropped.
-struct Seaweed {
-    child: Child,
-    filer_port: u16,
-    endpoint: String,
+/// Runs a tool against the S3 server on `port`, with `variables` in addition to the endpoint and the keys.
+fn run_with(dir: &Path, port: u16, variables: &[(&str, &str)], line: &str) -> Outcome {
+    let mut command = command(dir, &Vec::from_iter(line.split(' ')));
+    command.env("AWS_ENDPOINT_URL", format!("http://127.0.0.1:{port}"));
+    command.envs([("AWS_ACCESS_KEY_ID", "saver"), ("AWS_SECRET_ACCESS_KEY", SECRET)]);
+    let outcome = Outcome::of(command.envs(variables.iter().copied()));
+    assert!(!outcome.text().contains("-secret"), "{}", outcome.text());
+    outcome
 }
 
-impl Seaweed {
-    fn start(dir: &TestDir) -> Option<Self> {
-        let mut weed = program("weed", &["version"])?;
-        let credentials = format!(r#"[{{"accessKey":"saver","secretKey":"{SECRET}"}}]"#);
-        let actions = r#"["Read","Write","List"]"#;
-        dir.write("s3.json", format!(r#"{{"identities":[{{"name":"saver","credentials":{credentials},"actions":{actions}}}]}}"#));
-        let flags = "server -dir=. -ip=127.0.0.1 -ip.bind=127.0.0.1 -master.peers=none -master.telemetry=false \
-                     -master.volumeSizeLimitMB=16 -volume.max=32 -volume.minFreeSpace=0 -s3 -s3.config=s3.json \
-                     -s3.port.iceberg=0 -s3.localSocket=s3.sock -filer.localSocket=filer.sock";
-        weed.current_dir(&**dir).args(flags.split(' ')).stdout(Stdio::null()).stderr(Stdio::null());
-        let ports = [(); 8].map(|()| crate::ports::reserve());
-        for (service, ports) in ["s3", "filer", "master", "volume"].iter().zip(ports.chunks(2)) {
-            weed.args([
-                format!("-{service}.port={}", ports[0]),
-                format!("-{service}.port.grpc={}", ports[1]),
-            ]);
-        }
-        let endpoint = format!("http://127.0.0.1:{}", ports[0]);
-        let seaweed = Self { child: weed.spawn().unwrap(), filer_port: ports[2], endpoint };
-        until(|| TcpStream::connect(("127.0.0.1", ports[0])).is_ok());
-        seaweed.filer("POST", "/buckets/backups/");
-        Some(seaweed)
-    }
-
-    /// Changes the stored objects behind the S3 interface.
-    fn filer(&self, method: &str, path: &str) {
-        let (mut stream, mut reply) =
-            (TcpStream::connect(("127.0.0.1", self.filer_port)).unwrap(), String::new());
-        write!(stream, "{method} {path} HTTP/1.0\r\nContent-Length: 0\r\n\r\n").unwrap();
-        stream.read_to_string(&mut reply).unwrap();
-        assert!(reply.starts_with("HTTP/1.0 20"), "{reply}");
-    }
-
-    fn run(&self, dir: &Path, secret: &str, line: &str) -> Outcome {
-        let variables = [
-            ("AWS_ENDPOINT_URL", &*self.endpoint),
-            ("AWS_ACCESS_KEY_ID", "saver"),
-            ("AWS_SECRET_ACCESS_KEY", secret),
-        ];
-        let outcome =
-            Outcome::of(command(dir, &Vec::from_iter(line.split(' '))).env_clear().envs(variables));
-        assert!(!outcome.text().contains(secret), "{}", outcome.text());
-        outcome
-    }
+/// A server with one event, and MinIO with a backup of it.
+struct Shop {
+    s3: Provider,
+    server: Process,
+    dir: TestDir,
 }
 
-impl Drop for Seaweed {
-    fn drop(&mut self) {
-        drop((self.child.kill(), self.child.wait()));
+impl Shop {
+    fn start() -> Option<Self> {
+        let (s3, dir) = (Provider::minio()?, TestDir::in_memory());
+        let shop = Self { s3, server: Process::start(&dir, &[("SIERRA_BUCKET_COUNT", "1")]), dir };
+        shop.server.resp3().store("EAPPEND person Named PAYLOAD Margarethe");
+        shop.back_up(shop.s3.port).exits(0);
+        Some(shop)
+    }
+
+    fn back_up(&self, port: u16) -> Outcome {
+        run_with(
+            &self.dir,
+            port,
+            &[],
+            &format!("backup s3://backups/shop --server {}", self.server.addr),
+        )
+    }
+
+    fn restore(&self, port: u16) -> Outcome {
+        run_with(&self.dir, port, &[], "restore s3://backups/shop restored")
     }
 }
 
 #[test]
-fn a_backup_in_s3_is_extended_erased_repaired_pruned_and_restored() {
-    let (dir, objects) = (&TestDir::new(), &TestDir::new());
-    let Some(s3) = Seaweed::start(objects) else { return };
+fn a_backup_in_seaweedfs_is_extended_erased_repaired_pruned_and_restored() {
+    Provider::seaweed().iter().for_each(use_backup);
+}
+
+#[test]
+fn a_backup_in_minio_is_extended_erased_repaired_pruned_and_restored() {
+    Provider::minio().iter().for_each(use_backup);
+}
+
+fn use_backup(s3: &Provider) {
+    let dir = &TestDir::new();
     let settings = [("SIERRA_SEGMENT_SIZE_BYTES", "131072"), ("SIERRA_BUCKET_COUNT", "1")];
     let server = Process::start(dir, &settings);
-    let (mut client, run) = (server.resp3(), |line: &str| s3.run(dir, SECRET, line));
+    let (mut client, run) = (server.resp3(), |line: &str| run_with(dir, s3.port, &[], line));
     let backup = format!("backup s3://backups/shop --server {}", server.addr);
     client.store("EAPPEND person Named PAYLOAD Margarethe");
     run(&backup).exits(0).says("s3://backups/shop holds the snapshot");
@@ -84,9 +73,11 @@ fn a_backup_in_s3_is_extended_erased_repaired_pruned_and_restored() {
         client.store(&format!("EAPPEND orders Placed PAYLOAD {}", "x".repeat(30_000)));
     }
     client.call("EERASE STREAM person");
-    run(&backup).exits(0);
+    assert!(!run(&backup).exits(0).stderr.contains("warning"));
 
-    s3.run(dir, "wrong-secret", &backup).exits(3).says("check AWS_ACCESS_KEY_ID");
+    run_with(dir, s3.port, &[("AWS_SECRET_ACCESS_KEY", "wrong-secret")], &backup)
+        .exits(3)
+        .says("check AWS_ACCESS_KEY_ID");
     run(&backup.replace("//backups", "//missing")).exits(3).says("create the bucket");
     run(&backup.replace("/shop", "")).exits(3).says("is not empty");
     run(&backup.replace("//", &format!("//saver:{SECRET}@"))).exits(3).says("s3://BUCKET/PREFIX");
@@ -102,7 +93,9 @@ fn a_backup_in_s3_is_extended_erased_repaired_pruned_and_restored() {
     let log = String::from_utf8_lossy(&log[..4_400.min(log.len())]);
     assert!(log.contains("Named") && !log.contains("Margarethe"));
 
-    s3.filer("DELETE", "/buckets/backups/shop/buckets/00000?recursive=true");
+    for piece in s3.pieces() {
+        s3.send("DELETE", &piece, b"");
+    }
     run("backup s3://backups/shop --check").exits(2).says("the object is missing");
     run(&format!("{backup} --keep 0s"))
         .exits(0)
@@ -113,4 +106,141 @@ fn a_backup_in_s3_is_extended_erased_repaired_pruned_and_restored() {
     run("restore s3://backups/shop data").exits(0);
     let server = Process::start(dir, &settings);
     assert_eq!(server.resp3().call("ESCAN orders - +").list("events").len(), 6);
+}
+
+#[test]
+fn a_backup_that_release_0_7_0_wrote_to_s3_is_restored_with_all_events() {
+    let Some(s3) = Provider::minio() else { return };
+    let fixture = |name| {
+        let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/released-0.7.0");
+        zstd::decode_all(std::fs::File::open(dir.join(name)).unwrap()).unwrap()
+    };
+    for entry in tar::Archive::new(&*fixture("s3.tar.zst")).entries().unwrap() {
+        let (mut entry, mut bytes) = (entry.unwrap(), Vec::new());
+        if entry.header().entry_type().is_file() {
+            entry.read_to_end(&mut bytes).unwrap();
+            s3.send("PUT", &format!("/old/{}", entry.path().unwrap().display()), &bytes);
+        }
+    }
+    let dir = &TestDir::in_memory();
+    run_with(dir, s3.port, &[], "backup s3://backups/old/s3 --check").exits(0);
+    run_with(dir, s3.port, &[], "restore s3://backups/old/s3 data").exits(0);
+    let settings = [
+        ("SIERRA_SEGMENT_SIZE_BYTES", "131072"),
+        ("SIERRA_BUCKET_COUNT", "2"),
+        ("SIERRA_PARTITION_COUNT", "8"),
+    ];
+    let server = Process::start(dir, &settings);
+    let released = String::from_utf8(fixture("events.jsonl.zst")).unwrap();
+    let restored = run_at(server.addr, "dump").exits(0).stdout;
+    assert!(released.lines().count() > 2_000);
+    assert_eq!(restored.lines().count(), released.lines().count());
+    restored.lines().zip(released.lines()).for_each(|(found, event)| assert_eq!(found, event));
+}
+
+#[test]
+fn the_warning_about_versions_needs_versioning_and_stays_after_its_suspension() {
+    let Some(shop) = Shop::start() else { return };
+    let warns = |port| shop.back_up(port).exits(0).stderr.contains("has versioning");
+    let set = |status| {
+        let body =
+            format!("<VersioningConfiguration><Status>{status}</Status></VersioningConfiguration>");
+        shop.s3.send("PUT", "?versioning=", body.as_bytes());
+    };
+    let deny =
+        |head: &str| head.contains("versioning").then(|| Action::error(403, "AccessDenied", ""));
+    assert!(!warns(shop.s3.gateway(move |head| {
+        deny(head).or(head.starts_with("PUT").then_some(Action::AddHeader("x-amz-version-id: 7")))
+    })));
+    let without_permission = shop.s3.gateway(deny);
+    for status in ["Enabled", "Suspended", "Suspended"] {
+        set(status);
+        assert!(warns(without_permission), "{status}");
+    }
+    shop.s3.send("DELETE", "/shop/write-test", b"");
+    assert!(warns(shop.s3.port));
+}
+
+#[test]
+fn a_reply_of_a_gateway_is_neither_corruption_nor_a_deletion_nor_another_run() {
+    let Some(shop) = Shop::start() else { return };
+    shop.server.resp3().call("EERASE STREAM person");
+    for (status, page) in [(404, "no route"), (200, "<!DOCTYPE html>Please log in")] {
+        let replacing = |text: &'static str| {
+            shop.s3.gateway(move |head| {
+                head.contains(text).then(|| Action::Reply(status, page.into()))
+            })
+        };
+        shop.restore(replacing(".seg ")).exits(3).says("gateway");
+        shop.back_up(replacing("DELETE ")).exits(3).says("failed to delete");
+        shop.back_up(replacing("PUT /backups/shop/backup ")).exits(3).says("gateway");
+    }
+}
+
+#[test]
+fn a_run_copies_and_deletes_all_it_can_before_it_fails_for_an_undeletable_object() {
+    let Some(shop) = Shop::start() else { return };
+    let locked = shop.s3.pieces().remove(0);
+    let request = format!("DELETE /backups{locked}");
+    let gateway = shop.s3.gateway(move |head| {
+        head.starts_with(&request).then(|| Action::error(403, "AccessDenied", ""))
+    });
+    for len in [1_000, 10_000] {
+        shop.server.resp3().store(&format!("EAPPEND orders Placed PAYLOAD {}", "x".repeat(len)));
+        shop.back_up(gateway).exits(3).says(&locked).says("snapshot is complete, but 1 obsolete");
+        assert_eq!(shop.s3.pieces().len(), 2);
+    }
+    shop.restore(gateway).exits(0).says(": 3 events");
+    shop.back_up(shop.s3.port).exits(0);
+    assert!(!shop.s3.pieces().contains(&locked));
+}
+
+#[test]
+fn entity_tags_lose_their_quotes_only_for_a_provider_that_needs_and_enforces_that() {
+    let Some(shop) = Shop::start() else { return };
+    let refuse = |head: &str, text| {
+        head.contains(text).then(|| Action::error(412, "PreconditionFailed", ""))
+    };
+    shop.back_up(shop.s3.gateway(move |head| refuse(head, "if-match: \""))).exits(0);
+    shop.back_up(shop.s3.gateway(move |head| refuse(head, "if-match: ")))
+        .exits(3)
+        .says("condition holds");
+    let ignoring = shop.s3.gateway(move |head| {
+        refuse(head, "if-match: \"")
+            .or(head.contains("if-match: ").then(|| Action::Reply(200, String::new())))
+    });
+    shop.back_up(ignoring).exits(3).says("ignores If-Match");
+}
+
+#[test]
+fn a_refused_request_is_reported_with_its_cause() {
+    let Some(shop) = Shop::start() else { return };
+    for (request, status, code, message, expected) in [
+        (".seg ", 403, "InvalidObjectState", "", "is archived"),
+        (".seg ", 400, "KMS.DisabledException", "", "KMS key exists and is enabled"),
+        ("PUT ", 403, "AccessDenied", "no permission for kms:GenerateDataKey", "KMS key"),
+        ("PUT ", 400, "InvalidRequest", "Object Lock needs a checksum", "without object lock"),
+        ("if-match: ", 409, "ObjectLockedByBucketPolicy", "", "without object lock"),
+        ("GET ", 301, "PermanentRedirect", "", "is in eu-west-3); set AWS_REGION"),
+        ("GET ", 400, "IllegalLocationConstraintException", "", "set AWS_REGION"),
+        ("if-none-match: ", 501, "NotImplemented", "", "conditional writes"),
+        ("PUT ", 403, "QuotaExceeded", "", "storage is full"),
+    ] {
+        let rule =
+            move |head: &str| head.contains(request).then(|| Action::error(status, code, message));
+        shop.back_up(shop.s3.gateway(rule)).exits(3).says(code).says(expected);
+    }
+}
+
+#[test]
+fn virtual_hosted_style_never_writes_to_another_bucket() {
+    let Some(Shop { s3, server, dir }) = &Shop::start() else { return };
+    // The host 127.0.0.1 only seems to name the bucket 127.
+    for bucket in ["vault", "127"] {
+        let line = format!("backup s3://{bucket}/backups/db --server {}", server.addr);
+        run_with(dir, s3.port, &[("AWS_VIRTUAL_HOSTED_STYLE_REQUEST", "true")], &line)
+            .exits(3)
+            .says("unset AWS_VIRTUAL_HOSTED_STYLE_REQUEST");
+    }
+    assert!(!s3.send("GET", "?list-type=2", b"").contains("<Key>db/"));
 }

@@ -85,8 +85,9 @@ impl<'a> Meter<'a> {
                 "warning: {fault}; using its spare copy, which may lack the newest snapshots"
             ),
             Report::VersionsKept => {
-                "warning: this bucket has versioning enabled, so it keeps erased and pruned content in old versions. Use a \
-                 bucket without versioning, or add a lifecycle rule that expires noncurrent versions"
+                "warning: this bucket has versioning enabled or suspended, so its old versions can keep erased and pruned content. \
+                 Use a bucket that has never had versioning, or add a lifecycle rule that expires noncurrent versions. \
+                 With object lock, they stay until their retention ends"
                     .to_owned()
             }
             Report::DirectoriesNotSynced => {

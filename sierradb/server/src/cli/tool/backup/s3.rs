@@ -1,51 +1,39 @@
 //! Implements [`Objects`] with the crate `object_store`, which signs and retries the requests.
-//!
-//! # Invariant
-//! No error contains a credential. S3 repeats parts of a request in its error replies, so `http` keeps only their code.
 
+mod errors;
 mod http;
 mod settings;
 
-use std::error::Error;
 use std::fmt;
 use std::ops::Range;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt};
+use hyper::{Method, Request};
+use object_store::aws::AmazonS3;
+use object_store::client::HttpRequestBody;
 use object_store::path::Path;
+use object_store::signer::{SignedUrlOptions, Signer};
 use object_store::{Error as StoreError, GetOptions, ObjectStore, PutMode, UpdateVersion};
 use sierradb_io::{
     Fut, Io, Object, ObjectError, ObjectFut, Objects, Precondition, Revision, TaskName,
 };
 use tokio::sync::oneshot;
 
+use self::errors::{LOCKED, advice, cause_of, element};
+use self::http::Http;
 use crate::base::config::ambient;
 
-/// What to do about a failure whose cause contains one of these texts. The first match counts.
-const ADVICE: [(&[&str], &str); 7] = [
-    (&["NoSuchBucket"], "create the bucket, or correct its name"),
-    (
-        &["InvalidAccessKeyId", "SignatureDoesNotMatch"],
-        "check AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY",
-    ),
-    (&["ExpiredToken", "InvalidToken"], "renew AWS_SESSION_TOKEN and its keys"),
-    (&["RequestTimeTooSkewed"], "correct the clock of this machine"),
-    (
-        &["redirect", "Redirect", "AuthorizationHeaderMalformed"],
-        "set AWS_REGION to the region of the bucket",
-    ),
-    (
-        &["Forbidden", "Unauthorized"],
-        "check the keys, and that they may list, get, put and delete objects there",
-    ),
-    (&["certificate"], "check AWS_ENDPOINT_URL, or name the file with its CA in AWS_CA_BUNDLE"),
-];
+/// How long a signed URL is valid. S3 allows the same difference between clocks for other requests.
+const SIGNATURE_LIFETIME: Duration = Duration::from_secs(15 * 60);
 
 /// The objects below a prefix of a bucket.
 struct S3 {
     io: Io,
-    store: Arc<dyn ObjectStore>,
+    store: AmazonS3,
+    http: Http,
     bucket: String,
     prefix: Path,
 }
@@ -60,8 +48,8 @@ pub(super) fn connect(
         "the prefix of an S3 URL must not contain //, control characters, or . or .. as a folder";
     let prefix = Path::parse(prefix).map_err(|_| ObjectError(invalid.to_owned()))?;
     let variables = ambient::environment("AWS_").map_err(|it| ObjectError(it.0))?;
-    let store = settings::build(io, bucket, variables).map_err(ObjectError)?;
-    Ok(Arc::new(S3 { io: io.clone(), store: Arc::new(store), bucket: bucket.to_owned(), prefix }))
+    let (store, http) = settings::build(io, bucket, variables).map_err(ObjectError)?;
+    Ok(Arc::new(S3 { io: io.clone(), store, http, bucket: bucket.to_owned(), prefix }))
 }
 
 impl S3 {
@@ -70,11 +58,11 @@ impl S3 {
         &self,
         verb: &'static str,
         key: &str,
-        work: impl FnOnce(Arc<dyn ObjectStore>, Path) -> Fut<'static, Result<T, StoreError>>,
+        work: impl FnOnce(AmazonS3, Path) -> Fut<'static, Result<T, StoreError>>,
     ) -> ObjectFut<'_, T> {
         let path: Path = self.prefix.parts().chain(Path::from(key).parts()).collect();
         let ((sender, receiver), work) =
-            (oneshot::channel(), work(Arc::clone(&self.store), path.clone()));
+            (oneshot::channel(), work(self.store.clone(), path.clone()));
         Box::pin(async move {
             let body = Box::pin(async move { drop(sender.send(work.await)) });
             self.io.spawner().spawn(TaskName { role: "s3", key: 0 }, body);
@@ -83,11 +71,7 @@ impl S3 {
                 Ok(Err(error)) => cause_of(&error),
                 Err(_) => "the request was interrupted".to_owned(),
             };
-            let advice = ADVICE.iter().find(|(texts, _)| texts.iter().any(|it| cause.contains(it)));
-            let advice = advice.map_or(
-                "check AWS_ENDPOINT_URL and the S3 server, then run the command again",
-                |it| it.1,
-            );
+            let advice = advice(&cause);
             Err(ObjectError(format!(
                 "failed to {verb} s3://{}/{path}: {cause}; {advice}",
                 self.bucket
@@ -96,18 +80,32 @@ impl S3 {
     }
 }
 
-/// Returns the innermost cause, which has neither a URL nor a header.
-fn cause_of(error: &dyn Error) -> String {
-    match error.source() {
-        Some(source) => cause_of(source),
-        None => {
-            error.to_string().replace("Server returned non-2xx status code:", "the server replied")
-        }
-    }
+/// Returns whether S3 itself says that an object does not exist. Any gateway can reply 404.
+fn is_missing(error: &StoreError) -> bool {
+    cause_of(error).contains("404 Not Found: NoSuchKey")
 }
 
-fn is_missing(error: &StoreError) -> bool {
-    matches!(error, StoreError::NotFound { .. }) && !cause_of(error).contains("NoSuchBucket")
+/// Returns whether a conditional write has failed because of its condition. `object_store` also reports every 404 and
+/// 409 in that way.
+fn is_condition_unmet(error: &StoreError) -> bool {
+    let cause = cause_of(error);
+    matches!(error, StoreError::AlreadyExists { .. } | StoreError::Precondition { .. })
+        && (is_missing(error) || !cause.contains("404 Not Found"))
+        && !cause.contains(LOCKED)
+}
+
+/// Asks whether the bucket has ever had versioning. Returns `None` after any failure, because the permission for this
+/// request is optional, and not every provider implements it.
+async fn has_versioning(store: &AmazonS3, http: &Http) -> Option<bool> {
+    let options = SignedUrlOptions::default().with_query([("versioning", "")]);
+    let url = store
+        .signed_url_opts(Method::GET, &Path::default(), SIGNATURE_LIFETIME, &options)
+        .await
+        .ok()?;
+    let request = Request::get(url.as_str()).body(HttpRequestBody::empty()).ok()?;
+    let body = http.send(request).await.ok()?.into_body().bytes().await.ok()?;
+    let is_answer = str::from_utf8(&body).ok()?.contains("<VersioningConfiguration");
+    is_answer.then(|| matches!(element(&body, "Status"), Some("Enabled" | "Suspended")))
 }
 
 impl Objects for S3 {
@@ -145,15 +143,11 @@ impl Objects for S3 {
         self.request("write", key, |store, path| {
             Box::pin(async move {
                 let reply = match store.put_opts(&path, bytes.into(), mode.into()).await {
-                    Err(StoreError::AlreadyExists { .. } | StoreError::Precondition { .. })
-                        if is_conditional =>
-                    {
-                        return Ok(None);
-                    }
+                    Err(error) if is_conditional && is_condition_unmet(&error) => return Ok(None),
                     reply => reply?,
                 };
-                let is_versioned = reply.version.is_some_and(|it| it != "null");
-                Ok(Some(Revision { tag: reply.e_tag.unwrap_or_default(), is_versioned }))
+                // Some providers give each write a version id without keeping versions, so `keeps_versions` decides.
+                Ok(Some(Revision { tag: reply.e_tag.unwrap_or_default(), is_versioned: false }))
             })
         })
     }
@@ -179,6 +173,22 @@ impl Objects for S3 {
                 match object_store::ObjectStoreExt::delete(&store, &path).await {
                     Err(error) if is_missing(&error) => Ok(()),
                     deleted => deleted,
+                }
+            })
+        })
+    }
+
+    fn keeps_versions<'a>(&'a self, key: &'a str) -> ObjectFut<'a, Option<bool>> {
+        let http = self.http.clone();
+        self.request("read", key, |store, path| {
+            Box::pin(async move {
+                let version = match store.get_opts(&path, GetOptions::default()).await {
+                    Err(error) if is_missing(&error) => None,
+                    reply => reply?.meta.version,
+                };
+                match version.as_deref() {
+                    None | Some("" | "null") => Ok(has_versioning(&store, &http).await),
+                    Some(_) => Ok(Some(true)),
                 }
             })
         })

@@ -8,7 +8,7 @@ use std::time::Duration;
 use http_body_util::{BodyExt, Limited};
 use hyper::client::conn::http1::{self, SendRequest};
 use hyper::header::{CONTENT_LENGTH, HOST};
-use hyper::{Method, Uri};
+use hyper::{Method, StatusCode, Uri};
 use hyper_util::rt::TokioIo;
 use object_store::ClientOptions;
 use object_store::client::{
@@ -17,6 +17,8 @@ use object_store::client::{
 };
 use sierradb_io::{Fut, Io, ObjectError, TaskName};
 use sierradb_net::{TlsConnector, TlsFiles};
+
+use super::errors::{OTHER_BUCKET, WEB_PAGE, element, summarize};
 
 /// An attempt fails if the server is silent for this long.
 const STALL_TIMEOUT: Duration = Duration::from_secs(20);
@@ -43,6 +45,8 @@ type Idle = (Uri, SendRequest<HttpRequestBody>);
 pub(super) struct Http {
     io: Io,
     ca_bundle: Option<PathBuf>,
+    /// The bucket that listings must name, if it is the endpoint that selects the bucket.
+    hosted_bucket: Option<String>,
     idle: Arc<Mutex<Vec<Idle>>>,
 }
 
@@ -56,15 +60,15 @@ fn permanent(cause: impl Display) -> HttpError {
 }
 
 impl Http {
-    pub(super) fn new(io: &Io, ca_bundle: Option<PathBuf>) -> Self {
-        Self { io: io.clone(), ca_bundle, idle: Arc::default() }
+    pub(super) fn new(io: &Io, ca_bundle: Option<PathBuf>, hosted_bucket: Option<String>) -> Self {
+        Self { io: io.clone(), ca_bundle, hosted_bucket, idle: Arc::default() }
     }
 
     fn idle(&self) -> MutexGuard<'_, Vec<Idle>> {
         self.idle.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    async fn send(&self, mut request: HttpRequest) -> Result<HttpResponse, HttpError> {
+    pub(super) async fn send(&self, mut request: HttpRequest) -> Result<HttpResponse, HttpError> {
         let (uri, len) = (request.uri().clone(), request.body().content_length() as u64);
         let authority = uri.authority().map_or("", |it| it.as_str());
         let silent = || transient(format_args!("no reply from {authority}"));
@@ -90,12 +94,44 @@ impl Http {
                 &frame.map_err(|it| broken(&it))?.into_data().unwrap_or_default(),
             );
         }
-        if head.status.is_client_error() && error_code(&bytes) == "RequestTimeout" {
-            return Err(broken(&"RequestTimeout"));
+        if head.status.is_success() {
+            self.check_origin(&uri, &bytes).map_err(permanent)?;
+        } else {
+            let (status, summary) = (head.status, summarize(&head.headers, &bytes));
+            if status.is_client_error() && summary == "RequestTimeout" {
+                return Err(broken(&summary));
+            }
+            // `object_store` would drop the summary of a redirect.
+            if status.is_redirection() && status != StatusCode::NOT_MODIFIED {
+                return Err(permanent(format_args!(
+                    "the server replied with a redirect ({status}): {summary}"
+                )));
+            }
+            bytes = summary.into();
         }
         self.idle().push((uri, sender));
-        let body = if head.status.is_success() { bytes } else { error_code(&bytes).into() };
-        Ok(HttpResponse::from_parts(head, body.into()))
+        Ok(HttpResponse::from_parts(head, bytes.into()))
+    }
+
+    /// Fails if a successful reply does not come from the bucket. It would pass for a corrupt object, an empty listing
+    /// or a deletion.
+    fn check_origin(&self, uri: &Uri, body: &[u8]) -> Result<(), &'static str> {
+        let starts_with = |text: &str| {
+            body.trim_ascii_start()
+                .get(..text.len())
+                .is_some_and(|it| it.eq_ignore_ascii_case(text.as_bytes()))
+        };
+        if starts_with("<!doctype html") || starts_with("<html") {
+            return Err(WEB_PAGE);
+        }
+        if let Some(bucket) = &self.hosted_bucket
+            && uri.query().is_some_and(|it| it.contains("list-type="))
+            && (String::from_utf8_lossy(body).contains("<ListAllMyBucketsResult")
+                || element(body, "Name").is_some_and(|it| it != bucket))
+        {
+            return Err(OTHER_BUCKET);
+        }
+        Ok(())
     }
 
     async fn connection(&self, uri: &Uri) -> Result<SendRequest<HttpRequestBody>, HttpError> {
@@ -147,15 +183,6 @@ impl Http {
     }
 }
 
-/// Returns the code in an error reply of S3.
-fn error_code(body: &[u8]) -> &str {
-    let code = str::from_utf8(body)
-        .ok()
-        .and_then(|it| Some(it.split_once("<Code>")?.1.split_once('<')?.0));
-    code.filter(|it| it.len() <= 64 && it.bytes().all(|it| it.is_ascii_alphanumeric()))
-        .unwrap_or("no error code")
-}
-
 impl HttpService for Http {
     fn call<'a: 'f, 'f>(&'a self, request: HttpRequest) -> Fut<'f, Result<HttpResponse, HttpError>>
     where
@@ -174,19 +201,5 @@ impl HttpConnector for Http {
 impl fmt::Debug for Http {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Http").finish_non_exhaustive()
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_the_code_of_an_error_reply_is_kept() {
-        assert_eq!(
-            error_code(b"<Error><Code>ExpiredToken</Code><Token-0>secret</Token-0></Error>"),
-            "ExpiredToken"
-        );
-        assert_eq!(error_code(b"<Code>token: secret</Code>"), "no error code");
     }
 }

@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use hyper::Uri;
-use object_store::aws::{AmazonS3, AmazonS3Builder};
+use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey};
 use object_store::{BackoffConfig, RetryConfig};
 use sierradb_io::Io;
 
+use super::errors::cause_of;
 use super::http::Http;
 
 /// The pauses between the attempts of a request add up to about 30 seconds.
@@ -23,6 +24,9 @@ const RETRY_TIME: Duration = Duration::from_secs(150);
 
 const KEYS: [&str; 2] = ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"];
 
+/// The variables with the endpoint. The first one that is set counts.
+const ENDPOINTS: [&str; 3] = ["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT"];
+
 /// The sets of variables that provide credentials. Without any, `object_store` would ask the EC2 metadata service.
 const CREDENTIALS: [&[&str]; 4] = [
     &KEYS,
@@ -35,7 +39,7 @@ pub(super) fn build(
     io: &Io,
     bucket: &str,
     variables: Vec<(String, String)>,
-) -> Result<AmazonS3, String> {
+) -> Result<(AmazonS3, Http), String> {
     // A value from a file often ends with a line break, and an empty variable counts as unset.
     let trimmed = variables.iter().map(|(name, value)| (name.as_str(), value.trim()));
     let variables: BTreeMap<_, _> = trimmed.filter(|(_, value)| !value.is_empty()).collect();
@@ -46,6 +50,12 @@ pub(super) fn build(
             builder = builder.with_config(key, *value);
         }
     }
+    let hosted = hosted_endpoint(&variables, bucket)?;
+    if let Some(endpoint) = hosted {
+        builder = builder.with_config(AmazonS3ConfigKey::S3Endpoint, endpoint);
+    }
+    let ca_bundle = variables.get("AWS_CA_BUNDLE").map(Into::into);
+    let http = Http::new(io, ca_bundle, hosted.map(|_| bucket.to_owned()));
     builder
         .with_bucket_name(bucket)
         .with_disable_bulk_delete(true)
@@ -54,9 +64,37 @@ pub(super) fn build(
             max_retries: RETRIES,
             retry_timeout: RETRY_TIME,
         })
-        .with_http_connector(Http::new(io, variables.get("AWS_CA_BUNDLE").map(Into::into)))
+        .with_http_connector(http.clone())
         .build()
-        .map_err(|error| format!("the AWS_ variables are invalid: {}", super::cause_of(&error)))
+        .map(|store| (store, http))
+        .map_err(|error| format!("the AWS_ variables are invalid: {}", cause_of(&error)))
+}
+
+/// Returns the endpoint if it is in virtual-hosted style. `object_store` then leaves the bucket out of all requests, so
+/// the endpoint must name it. Otherwise the first folder of the prefix would be taken for the bucket.
+fn hosted_endpoint<'a>(
+    variables: &BTreeMap<&str, &'a str>,
+    bucket: &str,
+) -> Result<Option<&'a str>, String> {
+    let is_hosted = variables
+        .get("AWS_VIRTUAL_HOSTED_STYLE_REQUEST")
+        .is_some_and(|it| ["1", "true", "on", "yes", "y"].contains(&&*it.to_ascii_lowercase()));
+    let endpoint = ENDPOINTS.iter().find_map(|it| variables.get_key_value(it));
+    let Some((name, endpoint)) = endpoint.filter(|_| is_hosted) else { return Ok(None) };
+    let endpoint = endpoint.trim_end_matches('/');
+    let uri = endpoint.parse::<Uri>().unwrap_or_default();
+    let names_bucket = match uri.path() {
+        "/" => format!("{}.", uri.host().unwrap_or_default().to_ascii_lowercase())
+            .starts_with(&format!("{bucket}.")),
+        path => path.ends_with(&format!("/{bucket}")),
+    };
+    match names_bucket {
+        true => Ok(Some(endpoint)),
+        false => Err(format!(
+            "{name} does not name the bucket, which AWS_VIRTUAL_HOSTED_STYLE_REQUEST requires; write it as \
+             https://{bucket}.HOST, or unset AWS_VIRTUAL_HOSTED_STYLE_REQUEST"
+        )),
+    }
 }
 
 fn check(variables: &BTreeMap<&str, &str>) -> Result<(), String> {
@@ -73,16 +111,14 @@ fn check(variables: &BTreeMap<&str, &str>) -> Result<(), String> {
     for (name, value) in variables {
         let is_in_header = ["_KEY_ID", "_TOKEN", "_REGION"].iter().any(|it| name.ends_with(it));
         if is_in_header
-            && name.to_ascii_lowercase().parse::<object_store::aws::AmazonS3ConfigKey>().is_ok()
+            && name.to_ascii_lowercase().parse::<AmazonS3ConfigKey>().is_ok()
             && !value.bytes().all(|it| it.is_ascii_graphic())
         {
             return Err(format!(
                 "{name} contains a space, or a character that is not ASCII; copy its value again"
             ));
         }
-        if ["AWS_ENDPOINT", "AWS_ENDPOINT_URL", "AWS_ENDPOINT_URL_S3"].contains(name)
-            && !is_endpoint(value)
-        {
+        if ENDPOINTS.contains(name) && !is_endpoint(value) {
             return Err(format!(
                 "{name} must have the form https://HOST or http://HOST:PORT, without credentials"
             ));
@@ -116,6 +152,21 @@ mod tests {
             "AWS_CONTAINER_CREDENTIALS_FULL_URI",
         ] {
             assert!(!is_valid(incomplete, "x"), "{incomplete}");
+        }
+    }
+
+    #[test]
+    fn a_virtual_hosted_endpoint_must_name_the_bucket() {
+        for (endpoint, is_valid) in [
+            ("https://vault.s3.example/", true),
+            ("https://s3.example/vault", true),
+            ("https://s3.example", false),
+            ("https://vault2.s3.example", false),
+            ("https://vault.s3.example/public", false),
+        ] {
+            let variables =
+                [("AWS_VIRTUAL_HOSTED_STYLE_REQUEST", "On"), ("AWS_ENDPOINT", endpoint)];
+            assert_eq!(hosted_endpoint(&variables.into(), "vault").is_ok(), is_valid, "{endpoint}");
         }
     }
 
