@@ -151,7 +151,8 @@ pub enum Command {
     Verify(VerifyArgs),
     /// Export the events of a running server as JSON, one event per line
     ///
-    /// Events that are appended after the dump has started are not included.
+    /// The dump has every append that was acknowledged before it started. A dump that fails or is killed ends with a line that
+    /// `import` refuses.
     ///
     /// If a segment file is given, prints the frames and events of that file instead. That needs no server.
     ///
@@ -169,7 +170,8 @@ pub enum Command {
     ///
     /// Events that are already stored are skipped, so you can resume an interrupted import by running it again.
     ///
-    /// Exit codes: 0 all events are stored, 2 invalid command line, 3 some or all events are not stored.
+    /// Exit codes: 0 all events are stored, 2 invalid command line, 3 some or all events are not stored, stored events still
+    /// have to be erased, or --dry-run found errors.
     #[command(after_help = IMPORT_EXAMPLES)]
     Import(ImportArgs),
     /// Back up a running server or cluster to a directory or S3, as one consistent snapshot
@@ -200,7 +202,8 @@ pub enum Command {
     ///
     /// The cluster carries out the changes itself: replicas keep moving if you interrupt this command.
     ///
-    /// Exit codes: 0 the cluster is in the requested state, 3 it is not (the reason is on stderr).
+    /// Exit codes: 0 the cluster is in the requested state, 3 it is not or the command failed, 4 can-stop could not run
+    /// its check. The reason is on stderr.
     #[command(after_help = CLUSTER_EXAMPLES)]
     Cluster(ClusterArgs),
     /// Show the consumer groups of a running server, or retry their parked streams

@@ -14,6 +14,8 @@ pub(super) const SHOWN: u8 = 1;
 pub(super) const DAMAGED: u8 = 2;
 /// Exit code: the command failed.
 pub(super) const FAILED: u8 = 3;
+/// Exit code: `cluster can-stop` could not run its check. Scripts repeat that command while it exits with [`FAILED`].
+pub(super) const UNCHECKED: u8 = 4;
 
 /// Prints an error to stderr and returns [`FAILED`].
 pub(super) fn fail(error: impl Display) -> std::io::Result<u8> {

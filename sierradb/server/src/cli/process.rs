@@ -96,7 +96,11 @@ pub fn main() -> ExitCode {
 fn run_other(command: &Command) -> ExitCode {
     let mut command = command.clone();
     if let Some(Err(error)) = command.server().map(ServerArgs::take_settings) {
-        return ExitCode::from(fail(error).unwrap_or(FAILED));
+        let code = fail(error).unwrap_or(FAILED);
+        return ExitCode::from(match &command {
+            Command::Cluster(args) => args.action.error_code(),
+            _ => code,
+        });
     }
     #[cfg(feature = "console")]
     if let Command::Console(args) = &command {

@@ -13,6 +13,8 @@ use crate::violation::Checked;
 
 /// The exit code of a tool that failed.
 pub(super) const FAILED: u8 = 3;
+/// The exit code of `cluster can-stop` if it could not run its check.
+pub(super) const UNCHECKED: u8 = 4;
 
 #[derive(Debug, Parser)]
 enum Tool {

@@ -87,7 +87,7 @@ fn can_stop_command_reports_which_nodes_of_a_static_cluster_are_safe_to_stop() {
     let (at, can_stop) =
         (process(outsider).addr, |node| with_password(&format!("cluster can-stop {node}")));
     (0..4).for_each(|node| expect_soon(at, &can_stop(node), 0, "can be stopped safely"));
-    run_at(at, &can_stop(4)).exits(3).says("node 4 does not exist");
+    run_at(at, &can_stop(4)).exits(4).says("node 4 does not exist");
 
     // A paused node still looks connected for a few seconds, but `can-stop` must notice that it does not respond.
     process(followers[0]).signal("STOP");
@@ -152,6 +152,50 @@ fn membership_changes_report_progress_and_are_idempotent() {
     fourth.child.kill().unwrap();
     expect_unready(second.addr, "no majority: nodes 2 and 3 are down");
     run_at(at, "cluster status").exits(3).says("no majority: nodes 2 and 3 are down");
+}
+
+#[test]
+fn can_stop_has_its_own_exit_code_if_it_cannot_run_the_check() {
+    let site = Site::new();
+    let users = ("SIERRA_AUTH_USERS", "user mute on nopass");
+    let server = site.begin(0, &[("SIERRA_AUTH_PASSWORD", "secret"), users]).ready();
+    let at = server.addr;
+    for (arguments, code, cause) in [
+        ("0", 4, "requires a password"),
+        ("0 --password wrong", 4, "rejected the user name or password"),
+        ("0 --user mute", 4, "NOPERM"),
+        ("--zone a --password secret", 4, "no node is in zone"),
+        ("0 --password secret", 3, "cannot be stopped safely"),
+    ] {
+        run_at(at, &format!("cluster can-stop {arguments}")).exits(code).says(cause);
+    }
+    site.run("cluster can-stop 0 --config missing.toml").exits(4).says("missing.toml");
+    server.kill();
+    run_at(at, "cluster can-stop 0").exits(4).says("failed to connect");
+}
+
+#[test]
+fn a_removal_that_needs_a_dead_node_is_refused_with_advice_that_works() {
+    let site = Site::new();
+    let first = site.begin(0, &[FIRST]).ready();
+    let at = first.addr;
+    let [_second, _third, fourth] = [1, 2, 3].map(|node| site.join(node, at));
+    run_at(at, "cluster wait").exits(0);
+    fourth.kill();
+    expect_soon(at, "cluster status", 0, "node 3 is down");
+    let remove = format!("run `sierradb cluster remove 3 --server {at}`");
+    for line in ["cluster remove 2", "cluster drain 2"] {
+        run_at(at, line).exits(3).says("nothing was changed").says(&remove);
+    }
+    run_at(at, "cluster status").says("   2  up       active");
+
+    run_at(at, "cluster remove 2 --no-wait").exits(0).says("warning: too few nodes are up");
+    let advice = format!("run `sierradb cluster keep 2 --server {at}`, and then {remove}");
+    expect_soon(at, "cluster status", 0, &advice);
+    run_at(at, "cluster wait --timeout 1").exits(3).says(&advice);
+    for line in ["cluster keep 2", "cluster remove 3", "cluster wait"] {
+        run_at(at, line).exits(0);
+    }
 }
 
 #[test]

@@ -15,7 +15,7 @@ use super::{CONTROL, PORT, Sandbox, settle};
 use crate::roles::monitor::compare::{ensure, error_code, field, number, pick, same, violation};
 use crate::roles::monitor::figures::Figures;
 use crate::roles::monitor::http::{self, HTTP_PORT, Message};
-use crate::roles::monitor::tools::{self, Exit, FAILED, Readiness};
+use crate::roles::monitor::tools::{self, Exit, FAILED, Readiness, UNCHECKED};
 use crate::violation::{Checked, Violation};
 use crate::workload::stage::{sleep_ms, within_ms};
 
@@ -121,7 +121,7 @@ impl Sandbox {
             (
                 "cluster can-stop 1",
                 None,
-                FAILED,
+                UNCHECKED,
                 "node 1 does not exist: `sierradb cluster status --server 127.0.0.1:9090`",
             ),
             ("cluster status --user mute", None, FAILED, "NOPERM"),

@@ -2,6 +2,7 @@
 
 use clap::{Args, Subcommand};
 
+use crate::cli::output::{FAILED, UNCHECKED};
 use crate::cli::tool::ServerArgs;
 
 /// Arguments of `cluster`.
@@ -75,6 +76,11 @@ pub struct NodeArgs {
 }
 
 impl ClusterAction {
+    /// Returns the exit code for errors such as invalid settings or a refused login.
+    pub(crate) fn error_code(&self) -> u8 {
+        if matches!(self, Self::CanStop(_)) { UNCHECKED } else { FAILED }
+    }
+
     /// The server to connect to.
     pub(crate) fn server(&mut self) -> &mut ServerArgs {
         match self {

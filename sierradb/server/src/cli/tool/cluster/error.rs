@@ -27,9 +27,11 @@ pub(super) enum Failure {
         "nothing was changed, because moves are paused: run `sierradb cluster resume{flags}` first, or add --no-wait to record the change until then"
     )]
     PausedBefore { flags: String },
+    #[error("nothing was changed, because {0}")]
+    TooFewUp(String),
     #[error("{0}\nThe change may have taken effect. It is safe to repeat this command")]
     Unconfirmed(PeerError),
-    #[error("{cause}\n{effect}. The cluster continues without this command, and {next}")]
+    #[error("{cause}\n{effect}. The cluster keeps trying without this command, and {next}")]
     Unfinished { cause: Box<Self>, effect: String, next: String },
     #[error("a replica move is blocked: {0}")]
     Blocked(String),

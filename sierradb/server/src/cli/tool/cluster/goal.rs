@@ -1,5 +1,6 @@
 //! The cluster states that subcommands wait for, and the obstacles to reaching them.
 
+use super::down_nodes;
 use super::error::Failure;
 use super::moves::Move;
 use super::view::{Bucket, Member, View};
@@ -77,7 +78,7 @@ impl Goal {
                 (format!("Node {node} is draining, but may still hold replicas"), undo(node))
             }
             (Self::Removed(node), _) => {
-                (format!("Node {node} is leaving, but may still be a member"), wait())
+                (format!("Node {node} is leaving, but may still be a member"), undo(node))
             }
             (Self::Kept(node), _) => {
                 (format!("Node {node} is kept, but may still lack replicas"), wait())
@@ -132,6 +133,7 @@ impl Goal {
         // During an outage, report only the outage: it is the reason why the moves are stalled.
         let moves = if outages.is_empty() { moves } else { Vec::new() };
         problems.extend(outages);
+        problems.extend(down_nodes::stalled_moves(view));
         Ok(Obstacles { problems, moves })
     }
 

@@ -5,6 +5,7 @@
 
 mod args;
 mod can_stop;
+mod down_nodes;
 mod error;
 mod goal;
 mod moves;

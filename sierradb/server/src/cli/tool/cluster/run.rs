@@ -11,11 +11,12 @@ use super::error::Failure;
 use super::goal::Goal;
 use super::view::View;
 use super::wait::wait;
-use super::{can_stop, status};
+use super::{can_stop, down_nodes, status};
 use crate::cli::tool::console::{Console, Stdio, fail};
 use crate::data::peer::{Peer, PeerError};
 
-/// Runs a `cluster` subcommand. Returns the exit code: 0 if the cluster is in the requested state, otherwise 3.
+/// Runs a `cluster` subcommand. Returns the exit code: 0 if the cluster is in the requested state, 4 if `can-stop`
+/// could not run its check, and otherwise 3.
 ///
 /// # Errors
 /// Fails if stdout or stderr cannot be written.
@@ -36,7 +37,8 @@ pub async fn run_cluster_on(
     match act(io, args.action.clone(), console).await {
         Ok(()) => Ok(0),
         Err(Failure::Output(error)) => Err(error),
-        Err(error) => fail(console, error),
+        Err(refusal @ Failure::Needed { .. }) => fail(console, refusal),
+        Err(error) => fail(console, error).map(|_| args.action.error_code()),
     }
 }
 
@@ -86,15 +88,23 @@ async fn change_node(
     args: &NodeArgs,
     console: &dyn Console,
 ) -> Result<(), Failure> {
-    let (node, before) = (args.node, View::read(peer, "").await?);
+    let flags = args.wait.server.flags();
+    let (node, before) = (args.node, View::read(peer, &flags).await?);
     if goal == Goal::Removed(before.own) && !args.no_wait && !before.is_single {
         return Err(Failure::RemovesItself(node));
     }
-    let flags = args.wait.server.flags();
     // Refuse before changing anything. While replica moves are paused, the change would take effect, but waiting for
     // the moves would fail immediately.
     if before.is_paused && !args.no_wait && goal.would_move_replicas(&before) {
         return Err(Failure::PausedBefore { flags });
+    }
+    if let Goal::Drained(id) | Goal::Removed(id) = goal
+        && let Some(reason) = down_nodes::prevent_draining(&before, id)
+    {
+        if !args.no_wait && !goal.is_decided(&before) {
+            return Err(Failure::TooFewUp(reason));
+        }
+        writeln!(console.err(), "warning: {reason}")?;
     }
     match (decide(peer, order, |view| goal.is_decided(view)).await?, goal) {
         (Decision::Needless, Goal::Replaced(_)) => {

@@ -2,6 +2,7 @@
 
 use std::io::Write;
 
+use super::down_nodes;
 use super::moves::Copying;
 use super::view::{Member, View};
 
@@ -33,6 +34,9 @@ pub(super) fn print(view: &View, out: &mut impl Write) -> std::io::Result<()> {
     moves.iter().try_for_each(|it| writeln!(out, "{it}"))?;
     if let Some(sum) = Copying::sum(moves) {
         writeln!(out, "all moves: {sum}")?;
+    }
+    if let Some(advice) = down_nodes::stalled_moves(view) {
+        writeln!(out, "{advice}")?;
     }
     if view.is_paused {
         writeln!(out, "moves are paused")?;
