@@ -60,6 +60,23 @@ fn a_cluster_names_the_nodes_without_a_zone_and_the_zones_that_it_depends_on() {
 }
 
 #[test]
+fn a_cluster_names_a_zone_while_all_of_its_nodes_are_down() {
+    SimNodes::run(&["a", "b", "c", "b"].map(|it| format!("node.zone = '{it}'")), async |nodes| {
+        nodes.sleep_ms(30_000).await;
+        nodes.stop(1).await;
+        nodes.sleep_ms(5_000).await;
+        assert_eq!(warnings(nodes).await, "");
+        nodes.stop(3).await;
+        nodes.sleep_ms(5_000).await;
+        let text = warnings(nodes).await;
+        assert!(text.starts_with("zone b is down: start or reconnect nodes 1 and 3"), "{text}");
+        nodes.start_again(1).await;
+        nodes.sleep_ms(5_000).await;
+        assert_eq!(warnings(nodes).await, "");
+    });
+}
+
+#[test]
 fn a_leader_that_stops_hands_over_to_a_voter_that_is_up() {
     for down in 2..5 {
         SimNodes::run(&["bucket.count = 1\nreplication.factor = 5"; 5], async |nodes| {

@@ -26,10 +26,36 @@ pub(super) fn of(member: &Node, nodes: &[NodeView], buckets: &[BucketView]) -> V
             numbered("bucket", &buckets)
         )
     });
-    exposed
+    down_zones(nodes, &zones, buckets)
+        .into_iter()
+        .chain(exposed)
         .chain(missing_zones(member, nodes, &zones))
         .chain(few_buckets(&charter, active.count()))
         .collect()
+}
+
+/// Returns a warning for each zone whose nodes are all down. Drained nodes do not count.
+fn down_zones(
+    nodes: &[NodeView],
+    zones: &BTreeMap<NodeId, Zone>,
+    buckets: &[BucketView],
+) -> Vec<String> {
+    let is_in_use = |it: &&NodeView| {
+        matches!(it.state, NodeState::Active | NodeState::Gone)
+            || buckets.iter().flat_map(|bucket| &bucket.replicas).any(|(node, _)| *node == it.node)
+    };
+    let warning = |zone: &Zone| {
+        let members = nodes.iter().filter(|it| zones.get(&it.node) == Some(zone)).filter(is_in_use);
+        let ids: Vec<u64> = members.clone().map(|it| it.node.0.saturating_sub(1).into()).collect();
+        (!ids.is_empty() && members.clone().all(|it| !it.is_up)).then(|| {
+            format!(
+                "zone {} is down: start or reconnect {}, and stop no other node until then",
+                zone.as_str(),
+                numbered("node", &ids)
+            )
+        })
+    };
+    BTreeSet::from_iter(zones.values()).into_iter().filter_map(warning).collect()
 }
 
 /// Returns, for each zone, the buckets that have no majority without it.
