@@ -92,4 +92,8 @@ test("retention rules name the groups that hold them back, and need a permission
   await server.send("ACL SETUSER support +eretain|list");
   await page.reload();
   await see(page, "30 d");
+  await server.send("ACL SETUSER support resetkeys ~sensor-*");
+  await page.reload();
+  await see(page, "groups that you may not see");
+  assert.doesNotMatch(await page.content(), /archiver/);
 });

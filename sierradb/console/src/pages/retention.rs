@@ -1,6 +1,7 @@
 //! The page that lists the retention rules, and the consumer groups that keep each rule from trimming events.
 
 use maud::{Markup, html};
+use sierradb_protocol::GroupName;
 use sierradb_protocol::reply::ListedRule;
 
 use crate::error::{Result, if_permitted};
@@ -48,7 +49,11 @@ fn row(ListedRule { rule, held_by, .. }: &ListedRule) -> Markup {
             td { a href=(Link::to("streams").with("prefix", &rule.prefix)) { (name(&rule.prefix)) } }
             td.groups {
                 @if held_by.is_empty() { span.muted { "no group" } }
-                @for group in held_by { a.badge.warn href=(Link::to("group").with("group", group)) { (name(group)) } " " }
+                @for group in held_by {
+                    @if GroupName::new(group).is_ok() { a.badge.warn href=(Link::to("group").with("group", group)) { (name(group)) } }
+                    @else { span.badge.warn { "groups that you may not see" } }
+                    " "
+                }
             }
             @for limit in [rule.age_ms.map(age), rule.count.map(count), rule.bytes.map(size)] {
                 td.number { @if let Some(limit) = limit { (limit) } @else { span.muted { "no limit" } } }

@@ -59,7 +59,7 @@ async fn retain(service: &Removals, user: &User, command: &ERetain) -> Result<Re
             Ok(Reply::Tree(Value::collect(|sink| estimate.write_to(sink))))
         }
         ERetain::List => {
-            let rules = rules::list(service).await?;
+            let rules = rules::list(service, user).await?;
             Ok(Reply::Tree(Value::collect(|sink| {
                 sink.array(rules.len());
                 rules.iter().for_each(|rule| rule.write_to(sink));

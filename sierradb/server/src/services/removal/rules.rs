@@ -15,7 +15,7 @@ use sierradb::note::{self, NoteStream};
 use sierradb::{AppendError, Arrival, Direction, ExpectedVersion, Feature, ReadRange};
 use sierradb_protocol::command::RetentionRule;
 use sierradb_protocol::reply::ListedRule;
-use sierradb_protocol::{PartitionId, Quoted, Refusal};
+use sierradb_protocol::{Filter, PartitionId, Quoted, Refusal};
 
 use super::Removals;
 use super::lead::audit;
@@ -26,10 +26,14 @@ use crate::base::errors;
 use crate::base::limits::{
     RETENTION_CURSORS_MAX, RETENTION_LOOKUP_TIMEOUT, RETENTION_RULES_MAX, RULE_CHANGE_ATTEMPTS,
 };
-use crate::services::users::User;
+use crate::services::users::{User, rights};
 
 const STREAM: (u16, NoteStream) = (0, NoteStream::Retention);
 const NOTE_NAME: &str = "rules";
+
+/// Stands for the groups that a user may not see, because an empty list would claim that nothing holds a rule back. It
+/// is not a valid group name.
+const HIDDEN_GROUP: &str = "(redacted)";
 
 /// The stored form of a [`RetentionRule`]. An entry without any limit stands for a deleted rule whose `UNDO` has not
 /// finished.
@@ -105,7 +109,7 @@ pub(super) async fn read(service: &Removals) -> Result<Stored, Refusal> {
 }
 
 /// Runs `ERETAIN LIST`. The lists of blocking consumer groups omit buckets that have no leader.
-pub(crate) async fn list(service: &Removals) -> Result<Vec<ListedRule>, Refusal> {
+pub(crate) async fn list(service: &Removals, user: &User) -> Result<Vec<ListedRule>, Refusal> {
     let mut rules = read(service).await?.rules;
     rules.retain(Rule::has_limit);
     if rules.is_empty() {
@@ -118,6 +122,7 @@ pub(crate) async fn list(service: &Removals) -> Result<Vec<ListedRule>, Refusal>
             held.extend(more);
         }
     }
+    hide_groups(service, user, &mut held).await?;
     let listed = |stored: Rule| {
         let groups = held.iter().filter(|(it, _)| *it == stored).flat_map(|(_, groups)| groups);
         let groups: BTreeSet<String> = groups.cloned().collect();
@@ -126,6 +131,28 @@ pub(crate) async fn list(service: &Removals) -> Result<Vec<ListedRule>, Refusal>
         ListedRule::new(rule, groups.into_iter().collect())
     };
     Ok(rules.into_iter().map(listed).collect())
+}
+
+/// Replaces the names of the groups that `EGROUP LIST` would not show to `user`.
+async fn hide_groups(
+    service: &Removals,
+    user: &User,
+    held: &mut [(Rule, Vec<String>)],
+) -> Result<(), Refusal> {
+    let may_read = |filter: &Filter| rights::judge_filter(&service.io, user, filter).is_ok();
+    if may_read(&Filter::default()) {
+        return Ok(());
+    }
+    Box::pin(service.groups.definitions.refresh(&service.groups)).await?;
+    let groups = service.groups.definitions.all();
+    let readable = groups.iter().filter(|it| may_read(&it.create.filter));
+    let visible: BTreeSet<&str> = readable.map(|it| it.create.group.as_str()).collect();
+    for name in held.iter_mut().flat_map(|(_, names)| names) {
+        if !visible.contains(name.as_str()) {
+            HIDDEN_GROUP.clone_into(name);
+        }
+    }
+    Ok(())
 }
 
 /// Runs `ERETAIN SET`.

@@ -258,3 +258,17 @@ fn retention_keeps_events_that_a_consumer_group_has_parked_or_not_yet_processed(
         until(|| rules(&mut client)[0].held_by.is_empty() && versions(&mut client, "t-1") == [4]);
     }
 }
+
+#[test]
+fn the_list_of_rules_names_only_the_groups_that_the_user_may_see() {
+    let (_server, mut client) = start(&[ONE_PARTITION, SHORT_GRACE]);
+    append(&mut client, &["t-1"], 2);
+    for group in ["all FROM 0", "own FROM 0 PREFIX t-", "wider FROM 0 PREFIX t"] {
+        client.ok(&format!("EGROUP CREATE {group}"));
+    }
+    client.ok("ERETAIN SET t- COUNT 1");
+    until(|| rules(&mut client)[0].held_by == ["all", "own", "wider"]);
+    client.ok("ACL SETUSER ann on nopass ~t-* +eretain|list");
+    client.ok("AUTH ann any");
+    assert_eq!(rules(&mut client)[0].held_by, ["(redacted)", "own"]);
+}
