@@ -70,13 +70,13 @@ export function startConsole(t, server, ...flags) {
   return start(t, ["console", "--server", server.address, ...listen, ...flags]);
 }
 
-/** Starts a console behind an nginx that terminates TLS and otherwise has its default settings. */
-export async function startBehindNginx(t, server) {
+/** Starts a console behind an nginx that terminates TLS and has its default settings, apart from `directives`. */
+export async function startBehindNginx(t, server, { host = "127.0.0.1", directives = "" } = {}) {
   const [port, upstream, dir, { cert, key }] = [await freePort(), await freePort(), folder(), certificate()];
-  const url = `https://127.0.0.1:${port}/`;
+  const url = `https://${host}:${port}/`;
   const started = await startConsole(t, server, "--listen", `127.0.0.1:${upstream}`, "--url", url, "--behind-proxy");
   const paths = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"].map((name) => `${name}_temp_path ${dir}/${name};`);
-  const site = `listen 127.0.0.1:${port} ssl; ssl_certificate ${cert}; ssl_certificate_key ${key}; location / { proxy_pass http://127.0.0.1:${upstream}; }`;
+  const site = `listen 127.0.0.1:${port} ssl; ssl_certificate ${cert}; ssl_certificate_key ${key}; location / { ${directives} proxy_pass http://127.0.0.1:${upstream}; }`;
   const settings = `daemon off; master_process off; pid ${dir}/pid; events {} http { access_log off; ${paths.join(" ")} server { ${site} } }`;
   writeFileSync(join(dir, "nginx.conf"), settings);
   // Debian installs it outside the PATH of ordinary users.
@@ -108,11 +108,13 @@ export async function startTunnel(t, host, port, onData = () => {}) {
   return tunnel.address().port;
 }
 
-export async function startCluster(t) {
+/** @param {string[]} zones The zone of each node, or none. */
+export async function startCluster(t, zones = []) {
   const nodes = [];
   while (nodes.length < 3) {
     const role = nodes.length ? ["--join", nodes[0].address] : ["--allow-join"];
     const flags = [...role, "--mdns=false", "--cluster-address", `/ip4/127.0.0.1/tcp/${await freePort()}`];
+    if (zones.length) flags.push("--node-zone", zones[nodes.length]);
     nodes.push(await startServer(t, { flags }));
   }
   nodes[0].tool("cluster", "wait");

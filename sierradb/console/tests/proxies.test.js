@@ -66,6 +66,19 @@ test("behind nginx, URLs stay short with 1,024 partitions", async (t) => {
   assert.ok(second.length > 0 && !second.some((it) => first.includes(it)));
 });
 
+test("a proxy may leave the port out of Host, but other names and origins are refused", async (t) => {
+  const server = await startServer(t, { settings });
+  const { url } = await startBehindNginx(t, server, { host: "ops.test", directives: "proxy_set_header Host $host;" });
+  const page = await open(t, browser, url.replace("ops.test", "other.test"));
+  await see(page, "does not serve this host name");
+  assert.doesNotMatch(await (await page.goto(url)).text(), /does not serve/);
+  await logIn(page, "default", "secret");
+  await see(page, "Log out");
+  const headers = { host: "ops.test", origin: "https://ops.test" };
+  const reply = await page.request.post(url.replace("ops.test", "127.0.0.1") + "logout", { headers });
+  assert.match(await reply.text(), /refuses requests from other web sites/);
+});
+
 test("two consoles on the same port keep their logins through two tunnels", async (t) => {
   const [server, port, urls] = [await startServer(t, { settings }), await freePort(), []];
   for (const host of ["127.0.0.1", "127.0.0.2"]) {

@@ -29,9 +29,9 @@ impl Guard {
     pub(super) fn check(&self, method: &Method, headers: &HeaderMap) -> Result<(), &'static str> {
         let header = |name| headers.get(name).map(|value| value.to_str().unwrap_or_default());
         let host = header("host").unwrap_or_default();
-        if !is_loopback(host) && self.public != Some(normalise(host)) {
+        if !is_loopback(host) && !self.is_public(host) {
             return Err(
-                "The console does not serve this host name. Use 127.0.0.1, or start it with --url.",
+                "The console does not serve this host name. Use 127.0.0.1, or start it with --url. A proxy must send the host name of that URL (in nginx: proxy_set_header Host $host).",
             );
         }
         let own = match &self.public {
@@ -48,6 +48,14 @@ impl Guard {
                 "The console refuses requests from other web sites. Behind a proxy, start it with --url.",
             ),
         }
+    }
+
+    /// Returns true if `host` has the name of the public URL. A proxy may omit or change the port, and the check of
+    /// `Origin` covers it.
+    fn is_public(&self, host: &str) -> bool {
+        let [public, host] =
+            [self.public.as_deref(), Some(host)].map(|it| it?.parse::<Authority>().ok());
+        public.zip(host).is_some_and(|(public, it)| public.host().eq_ignore_ascii_case(it.host()))
     }
 }
 
