@@ -7,7 +7,7 @@ use super::source::Source;
 use super::window::{Window, format_cursor, is_oldest_first};
 use crate::error::Result;
 use crate::link::Link;
-use crate::view::format::{count, name, plural, size, time};
+use crate::view::format::{count, name, plural, size, stream_id, time};
 use crate::view::parts::{button, tab, table, tags};
 use crate::visit::{Content, Visit};
 
@@ -84,7 +84,7 @@ pub(crate) fn rows(label: &str, rows: &[&Row], source: &Source) -> Markup {
                 @let stream = Link::to_stream("stream", &row.stream, row.key);
                 tr id={ "row-" (row.place.track) "-" (row.place.position) } {
                     td.time { (time(row.time_ms)) }
-                    @if has_streams { td.stream { a href=(stream) title=(row.stream) { (name(&row.stream)) } } }
+                    @if has_streams { td.stream { a href=(stream) title=(row.stream) aria-label=(row.stream) { (stream_id(&row.stream)) } } }
                     td.number.version { (count(row.version)) }
                     td.event { a href=(stream.on("event").with("version", row.version)) title=(row.name) { (name(&row.name)) } }
                     td.preview {

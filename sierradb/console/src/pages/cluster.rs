@@ -16,7 +16,9 @@ pub(super) async fn show(visit: &mut Visit) -> Result<Content> {
     let ask = |subject| server.call(&["ECLUSTER", subject]);
     let (status, nodes, buckets, moves) =
         (ask("STATUS").await?, ask("NODES").await?, ask("PARTITIONS").await?, ask("MOVES").await?);
-    let (nodes, (buckets, pages)) = (nodes.items()?, paged(buckets.items()?, &visit.link, "page")?);
+    let (nodes, buckets) = (nodes.items()?, buckets.items()?);
+    let fewest_up = buckets.iter().map(|it| working_voters(it, nodes)).min().unwrap_or(0);
+    let (buckets, pages) = paged(buckets, &visit.link, "page")?;
     let (moves, move_pages) = paged(moves.items()?, &visit.link, "moves")?;
     let mut buckets = buckets.to_vec();
     match timeout(REPLICA_PATIENCE, add_details(&server, &status, &mut buckets)).await {
@@ -32,7 +34,7 @@ pub(super) async fn show(visit: &mut Visit) -> Result<Content> {
             (fact("Buckets", shown(&status, "buckets")))
             (fact("Without a leader", shown(&status, "without_leader")))
             (fact("Replication factor", shown(&status, "factor")))
-            (fact("Fewest replicas", shown(&status, "voters")))
+            (fact("Fewest working replicas", fewest_up))
             (fact("Moving or waiting", shown(&status, "moving")))
         }
         @for warning in warnings(&status) { p.notice.warn { (warning) } }
@@ -97,6 +99,18 @@ async fn add_details(server: &Server, status: &Value, buckets: &mut [Value]) -> 
     Ok(())
 }
 
+/// Counts the voters of `bucket` that are up and can store entries.
+fn working_voters(bucket: &Value, nodes: &[Value]) -> usize {
+    let voters = field(bucket, "replicas").items().unwrap_or_default();
+    let votes =
+        |node: &Value| voters.iter().any(|it| number(it, "node_id") == number(node, "node_id"));
+    nodes.iter().filter(|node| is_up(node) && votes(node) && !is_stuck(bucket, node)).count()
+}
+
+fn is_stuck(bucket: &Value, node: &Value) -> bool {
+    field(node, "stuck").items().unwrap_or_default().contains(field(bucket, "bucket"))
+}
+
 fn replica(bucket: &Value, node: &Value) -> Markup {
     let find = |list| {
         field(bucket, list)
@@ -115,7 +129,9 @@ fn replica(bucket: &Value, node: &Value) -> Markup {
         .zip(number(replica, "match"))
         .map(|(commit, has)| commit.saturating_sub(has));
     html! {
-        @if is_up(node) { span.badge.leader[role == "leader"] { (role) } } @else { span.badge.bad { (shown(node, "status")) } }
+        @if !is_up(node) { span.badge.bad { (shown(node, "status")) } }
+        @else if is_stuck(bucket, node) { span.badge.bad { "stuck" } }
+        @else { span.badge.leader[role == "leader"] { (role) } }
         " " span.muted { @match (lag, field(replica, "caught_up").boolean()) {
             (Some(lag @ 1..), _) => { (count(lag)) " behind" },
             (None, Ok(false)) if is_up(node) && number(bucket, "leader").is_some() => "behind",

@@ -60,7 +60,7 @@ pub(super) async fn show(visit: &mut Visit) -> Result<Content> {
         @if histograms.is_some() { (visit.traffic.charts()) } @else { p.notice { "The charts need the permission +latency|histogram." } }
         dl.tiles #sizes {
             (fact("Events", count(info.number("events"))))
-            (fact("Log on disk", size(info.number("bytes"))))
+            (fact("Log on disk", size(info.number("bytes").saturating_sub(info.number("compaction_saved_bytes")))))
             (fact("Disk free", size(info.number("disk_free_bytes"))))
             (fact("Memory", size(info.number("used_memory_rss"))))
             (fact("Connections", count(info.number("connected_clients"))))

@@ -3,6 +3,9 @@
 use maud::{Markup, html};
 use time::OffsetDateTime;
 
+/// The number of characters at the end of a stream id that stay visible. `.split` in the style sheet leaves room for them.
+const ID_TAIL_LEN: usize = 8;
+
 /// Formats a number with thousands separators, such as `1,234,567`.
 pub(crate) fn count(number: u64) -> String {
     match number / 1_000 {
@@ -62,6 +65,18 @@ pub(crate) fn time(time_ms: u64) -> Markup {
 /// Renders user-supplied text. It keeps its spaces, and right-to-left letters do not reorder the surrounding text.
 pub(crate) fn name(text: &str) -> Markup {
     html! { bdi { (text.chars().map(visible).collect::<String>()) } }
+}
+
+/// Like [`name`], but a narrow column shortens a long id in the middle, because ids can differ at either end.
+pub(crate) fn stream_id(text: &str) -> Markup {
+    // Text in other scripts stays whole, because a split could break its letters or its direction.
+    let is_plain = text.bytes().all(|it| it.is_ascii_graphic() || it == b' ');
+    match text.split_at_checked(text.len().saturating_sub(ID_TAIL_LEN)) {
+        Some((head, tail)) if is_plain && head.len() > ID_TAIL_LEN => {
+            html! { bdi.split { span { (head) } (tail) } }
+        }
+        _ => name(text),
+    }
 }
 
 /// Replaces a control character with its symbol, such as `␊`.
