@@ -9,7 +9,7 @@ use crate::base::config::keys::{self, Kind, SEGMENT_SIZE_BYTES};
 use crate::base::config::load::{ConfigError, Loaded, how_to_fill};
 use crate::base::config::tls::{AllowPlain, TlsConfig};
 use crate::base::config::value::{Origin, Setting, Value};
-use crate::base::config::{below_home, memory};
+use crate::base::config::{below_home, hints, memory};
 use crate::base::limits::OP_LOG_MIN_BYTES;
 use crate::base::log_filter;
 use crate::base::logging::LogControl;
@@ -300,7 +300,15 @@ const _: () = assert!(MOST_BETWEEN_NODES + (8 << 20) < MAX_LINK_FRAME_BYTES as u
 ///
 /// # Errors
 /// Returns [`ConfigError`] if a setting is invalid or conflicts with another.
-pub fn check(mut loaded: Loaded, machine: &Machine) -> Result<Config, ConfigError> {
+pub fn check(loaded: Loaded, machine: &Machine) -> Result<Config, ConfigError> {
+    // The messages quote the invalid value, which can look correct.
+    build(loaded, machine).map_err(|ConfigError(message)| {
+        let hint = hints::lookalike(&message);
+        ConfigError(hints::with_hint(message, hint))
+    })
+}
+
+fn build(mut loaded: Loaded, machine: &Machine) -> Result<Config, ConfigError> {
     memory::fit_caches(&mut loaded, machine.memory_bytes);
     if let Some(Setting { value: Value::Text(filter), .. }) = loaded.settings.get_mut("log") {
         *filter = log_filter::normalize(filter)?;
@@ -461,8 +469,11 @@ fn check_nodes(
         true => LooksAround::Here,
     };
     let cluster_address = settings.text("network.cluster_address").unwrap_or_default();
-    let listen = socket_addr(&cluster_address)
-        .ok_or_else(|| ConfigError(format!("invalid cluster address: {cluster_address}")))?;
+    let listen = socket_addr(&cluster_address).ok_or_else(|| {
+        ConfigError(format!(
+            "invalid cluster address: {cluster_address}; expected /ip4/<ip>/tcp/<port>"
+        ))
+    })?;
     let name = settings.text("cluster.name").unwrap_or_default();
     if name.is_empty() || name.len() > 255 {
         return fail("cluster.name must be 1 to 255 bytes long".to_owned());

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 
 use serde_json::Value as Json;
 
+use crate::base::config::hints::{self, with_hint};
 use crate::base::config::keys::{self, Key};
 use crate::base::config::value::{self, Origin, Setting, Value};
 
@@ -148,6 +149,10 @@ fn trim_texts(loaded: &mut Loaded) {
             loaded.warnings.push(format!(
                 "{name} in {origin} begins or ends with whitespace, which counts as part of the value"
             ));
+        } else if let Some(hint) = hints::invisible(text).filter(|_| *name != "auth.users") {
+            loaded.warnings.push(format!(
+                "{name} in {origin} may not be what it looks like; {hint}, unless it is intended"
+            ));
         }
     }
 }
@@ -197,12 +202,11 @@ fn apply(
 }
 
 fn no_effect(name: &str) -> String {
-    format!("config key '{name}' has no effect")
+    format!("config key '{name}' has no effect: {}", hints::obsolete_key(name))
 }
 
 fn unknown(name: &str, place: &str) -> ConfigError {
-    let hint = keys::nearest(name).map(|known| format!("; did you mean '{known}'?"));
-    ConfigError(format!("unknown key '{name}' in {place}{}", hint.unwrap_or_default()))
+    ConfigError(with_hint(format!("unknown key '{name}' in {place}"), hints::unknown_key(name)))
 }
 
 fn bad(key: &Key, why: &str, place: &str) -> ConfigError {
@@ -212,14 +216,18 @@ fn bad(key: &Key, why: &str, place: &str) -> ConfigError {
 type Flat = Vec<(String, Json)>;
 
 fn parse_file(file: &ConfigFile) -> Result<serde_json::Map<String, Json>, ConfigError> {
-    let root: Json = match FileFormat::of(&file.name)? {
+    let (format, text) =
+        (FileFormat::of(&file.name)?, file.text.trim_start_matches(BYTE_ORDER_MARK));
+    let invalid =
+        |message, line| ConfigError(with_hint(message, hints::syntax(format, text, line)));
+    let root: Json = match format {
         FileFormat::Toml => toml::from_str(&file.text).map_err(|err| {
             let at = err.span().map_or(0, |span| span.start);
             let line = file.text.get(..at).map_or(1, |before| before.matches('\n').count() + 1);
-            ConfigError(format!("{} line {line}: {}", file.name, err.message().trim_end()))
+            invalid(format!("{} line {line}: {}", file.name, err.message().trim_end()), line)
         })?,
-        FileFormat::Json => serde_json::from_str(file.text.trim_start_matches(BYTE_ORDER_MARK))
-            .map_err(|err| ConfigError(format!("{}: {err}", file.name)))?,
+        FileFormat::Json => serde_json::from_str(text)
+            .map_err(|err| invalid(format!("{}: {err}", file.name), err.line()))?,
     };
     match root {
         Json::Object(table) => Ok(table),
@@ -264,7 +272,10 @@ fn load_environment(
             if keys::is_section(section) && section != "memory" && !is_service_link(&rest) {
                 return Err(unknown(&name, &format!("the environment ({variable})")));
             }
-            warnings.push(format!("ignoring environment variable {variable}: it is not a setting"));
+            let warning = format!("ignoring environment variable {variable}: it is not a setting");
+            // Kubernetes sets `SIERRA_PORT` for a service named `sierra`.
+            let is_injected = rest == "port" || is_service_link(&rest);
+            warnings.push(with_hint(warning, hints::unknown_key(&rest).filter(|_| !is_injected)));
             continue;
         };
         let value = value::parse_text(key, text).map_err(|why| bad(key, &why, variable))?;

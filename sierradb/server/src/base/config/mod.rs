@@ -12,6 +12,7 @@
 
 pub(crate) mod ambient;
 pub mod check;
+pub(crate) mod hints;
 pub mod keys;
 pub mod load;
 mod memory;

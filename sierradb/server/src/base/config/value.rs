@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use crate::base::config::hints::{lookalike, with_hint};
 use crate::base::config::keys::{Key, Kind};
 
 /// A setting's value, validated against its key's type.
@@ -71,15 +72,15 @@ pub struct Setting {
 pub(crate) fn parse_text(key: &Key, text: &str) -> Result<Value, String> {
     match key.kind {
         Kind::Text | Kind::Secret => filled(text),
-        Kind::Word(words) => word(words, text),
+        Kind::Word(words) => word(words, text).ok_or_else(|| mistyped(key, text)),
         Kind::Number { min, max } => {
             let number = text.trim().replace('_', "").parse();
-            number.map_err(|_| "expected a number".to_owned()).and_then(|n| within(n, min, max))
+            number.map_err(|_| mistyped(key, text)).and_then(|n| within(n, min, max))
         }
         Kind::Switch => match text.trim().to_ascii_lowercase().as_str() {
             "true" | "1" | "yes" | "on" => Ok(Value::Switch(true)),
             "false" | "0" | "no" | "off" => Ok(Value::Switch(false)),
-            _ => Err("expected true or false".to_owned()),
+            _ => Err(mistyped(key, text)),
         },
         Kind::List => {
             let items = text.split(',').map(str::trim).filter(|item| !item.is_empty());
@@ -96,23 +97,52 @@ pub(crate) fn parse_json(key: &Key, value: &serde_json::Value) -> Result<Value, 
     use serde_json::Value as Json;
     match (key.kind, value) {
         (Kind::Text | Kind::Secret, Json::String(text)) => filled(text),
-        (Kind::Word(words), Json::String(text)) => word(words, text),
+        (Kind::Word(_), Json::String(text)) => parse_text(key, text),
         (Kind::Number { min, max }, Json::Number(number)) => match number.as_u64() {
             Some(n) => within(n, min, max),
-            None => Err("expected a whole number, 0 or more".to_owned()),
+            None => {
+                Err("expected a whole number, 0 or more, without a decimal point or an exponent"
+                    .to_owned())
+            }
         },
         (Kind::Switch, Json::Bool(on)) => Ok(Value::Switch(*on)),
         (Kind::List, Json::Array(items)) => {
             let texts = items.iter().map(|item| item.as_str().map(|it| it.trim().to_owned()));
             let list: Option<Vec<String>> = texts.collect();
-            list.map(Value::List).ok_or_else(|| "expected a list of strings".to_owned())
+            list.map(Value::List).ok_or_else(|| expected(key))
         }
         (Kind::List, Json::String(text)) => parse_text(key, text),
-        (Kind::Text | Kind::Secret | Kind::Word(_), _) => Err("expected a string".to_owned()),
-        (Kind::Number { .. }, _) => Err("expected a number".to_owned()),
-        (Kind::Switch, _) => Err("expected true or false".to_owned()),
-        (Kind::List, _) => Err("expected a list of strings".to_owned()),
+        (_, Json::String(_)) => Err(format!("{}, not text in quotes", expected(key))),
+        (_, Json::Null) => {
+            Err(format!("{}, not null; remove the setting to get its default", expected(key)))
+        }
+        _ => Err(expected(key)),
     }
+}
+
+/// Describes the values that `key` accepts.
+fn expected(key: &Key) -> String {
+    let kind = match key.kind {
+        Kind::Text | Kind::Secret => "a string in quotes",
+        Kind::Word(words) => &words.join(" or "),
+        Kind::Number { .. } if key.name.contains("bytes") => {
+            "a number of bytes without a unit (1 MiB is 1048576)"
+        }
+        Kind::Number { .. } if key.name.ends_with("_ms") => {
+            "a number of milliseconds without a unit (1 minute is 60000)"
+        }
+        Kind::Number { .. } => "a number",
+        Kind::Switch => "true or false",
+        Kind::List => "a list of strings",
+    };
+    format!("expected {kind}")
+}
+
+/// Returns the message for a `text` that does not have the type of `key`.
+fn mistyped(key: &Key, text: &str) -> String {
+    // Files for `docker run --env-file` pass quotes on as part of the value.
+    let quotes = || text.starts_with(['"', '\'']).then(|| "remove the quotes".to_owned());
+    with_hint(expected(key), lookalike(text.trim()).or_else(quotes))
 }
 
 /// Returns `text` as a value unless it is blank. A blank string usually comes from an unset shell variable. Accepting
@@ -125,12 +155,9 @@ fn filled(text: &str) -> Result<Value, String> {
     }
 }
 
-fn word(words: &[&str], text: &str) -> Result<Value, String> {
-    if let Some(word) = words.iter().find(|word| word.eq_ignore_ascii_case(text.trim())) {
-        Ok(Value::Text((*word).to_owned()))
-    } else {
-        Err(format!("expected {}", words.join(" or ")))
-    }
+fn word(words: &[&str], text: &str) -> Option<Value> {
+    let word = words.iter().find(|word| word.eq_ignore_ascii_case(text.trim()))?;
+    Some(Value::Text((*word).to_owned()))
 }
 
 fn within(number: u64, min: u64, max: u64) -> Result<Value, String> {

@@ -12,6 +12,7 @@ use sierradb_io::Io;
 use super::notes::Lines;
 use super::stamp::{Position, Stamp};
 use super::user::User;
+use crate::base::config::hints::{self, with_hint};
 use crate::base::limits::{MAX_USERS, MAX_USERS_FILE_BYTES};
 use crate::base::users_error::UsersError;
 
@@ -222,12 +223,18 @@ impl Line {
             return Ok(Self::comment(text));
         };
         let Some(name) = words.next().filter(|_| first.eq_ignore_ascii_case("user")) else {
-            return Err("expected `user <name> <rule> …` or a # comment".to_owned());
+            let message = "expected `user <name> <rule> …` or a # comment".to_owned();
+            return Err(with_hint(message, hints::user_rule(first)));
         };
         let has_clear_text = words.clone().any(|rule| rule.starts_with(['>', '<']));
         let mut user = User::new(name.as_bytes()).map_err(|error| error.to_string())?;
         for (rule, number) in words.zip(1..) {
-            user.apply(io, rule.as_bytes()).map_err(|error| format!("rule {number}: {error}"))?;
+            user.apply(io, rule.as_bytes()).map_err(|error| {
+                with_hint(format!("rule {number}: {error}"), hints::user_rule(rule))
+            })?;
+        }
+        if let Some(hint) = text.split_whitespace().find_map(hints::invisible) {
+            tracing::warn!(target: "sierradb", user = name, "a user's name, password or pattern may not be what it looks like; {hint}, unless it is intended");
         }
         let line = Self::of(user);
         Ok(if has_clear_text { line } else { Self { text: text.to_owned(), ..line } })

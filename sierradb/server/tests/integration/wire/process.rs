@@ -222,7 +222,7 @@ fn obsolete_settings_are_accepted_with_a_warning() {
     let process = Process::spawn(&mut command(dir, &[])).ready();
     assert!(
         process.start_log().contains(
-            &"WARN sierradb: config key 'sync.idle_interval_ms' has no effect".to_owned()
+            &"WARN sierradb: config key 'sync.idle_interval_ms' has no effect: it is obsolete, so remove it".to_owned()
         )
     );
     process.resp3().store("EAPPEND s A");
@@ -406,4 +406,29 @@ fn corruption_missed_at_startup_is_reported_to_readers_and_operators() {
         .prints("21 events from segment 1 onward are readable and will be kept\n");
     let process = Process::start(dir, &[]);
     assert_eq!(process.resp3().call("EPSCAN 21 0 +").list("events").len(), 21);
+}
+
+#[test]
+fn a_mistake_in_the_settings_or_the_users_is_explained_without_showing_a_password() {
+    for (name, text, hint) in [
+        ("a.toml", "auth.password\u{a0}= 'hush'", "no-break space (U+00A0): replace it"),
+        ("a.toml", "#\nauth.password = “hush”", "use straight quotes"),
+        ("a.toml", "auth.password = hush # Ann’s", "write text in double quotes"),
+        ("a.toml", "password = 'hush'", "did you mean 'auth.password'?"),
+        ("a.toml", "[network]\ndir = 'a'", "before the first section"),
+        ("a.toml", "compression = true", "segment.compress_after_ms"),
+        ("a.toml", "cache.head_bytes = '1 GB'", "bytes without a unit"),
+        ("a.toml", "segment.preallocate = true", "expected zero or reserve"),
+        ("a.toml", "http.address = '127.0.0.1\u{200b}:0'", "invisible character (U+200B)"),
+        ("a.toml", "auth.users = 'user a >hush –@admin'", "typographic dash"),
+        ("a.toml", "auth.users = \"user a '>hush'\"", "remove the quotes"),
+        ("a.toml", "auth.users = 'user a on # note'", "comments on lines of their own"),
+        ("a.json", "{\n\u{a0}}", "no-break space"),
+        ("a.json", "\u{feff}// note\n{}", "JSON has no comments"),
+    ] {
+        let dir = &TestDir::new();
+        dir.write(name, text);
+        let line = format!("--config {name} --dir data --client-address 127.0.0.1:0");
+        assert!(!run(dir, &line).exits(1).says(hint).text().contains("hush"), "{text}");
+    }
 }

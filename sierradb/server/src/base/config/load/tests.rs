@@ -141,21 +141,21 @@ fn empty_setting_value_is_rejected_in_the_environment_config_file_and_flags() {
 
 #[test]
 fn obsolete_keys_are_accepted_with_a_warning() {
+    let warning = |key| format!("config key '{key}' has no effect: it is obsolete, so remove it");
     let loaded =
         load(&file("old.toml", "[sync]\ninterval_ms = 5\n[bucket]\nids = [0, 1]")).unwrap();
-    assert_eq!(
-        loaded.warnings,
-        ["config key 'bucket.ids' has no effect", "config key 'sync.interval_ms' has no effect"]
-    );
+    assert_eq!(loaded.warnings, ["bucket.ids", "sync.interval_ms"].map(warning));
     let loaded = load(&environment(&[("SIERRA_SYNC_IDLE_INTERVAL_MS", "50")])).unwrap();
-    assert_eq!(loaded.warnings, ["config key 'sync.idle_interval_ms' has no effect"]);
+    assert_eq!(loaded.warnings, [warning("sync.idle_interval_ms")]);
+    let loaded = load(&file("a.toml", "segment.compression = true")).unwrap();
+    assert!(loaded.warnings[0].contains("only if segment.compress_after_ms is set"));
 }
 
 #[test]
 fn invalid_value_errors_name_the_key_and_its_source() {
     assert_eq!(
         error(&file("a.json", r#"{"threads": {"read": "many"}}"#)),
-        "invalid value for threads.read in a.json: expected a number"
+        "invalid value for threads.read in a.json: expected a number, not text in quotes"
     );
     assert_eq!(
         error(&environment(&[("SIERRA_THREADS_READ", "0")])),
