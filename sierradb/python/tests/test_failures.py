@@ -6,18 +6,50 @@ import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
-from typing import Any
+from typing import Any, ClassVar
 from unittest import mock
 
 import redis
 from eventsourcing.dcb.api import DCBAppendCondition, DCBEvent
-from eventsourcing.persistence import DataError, OperationalError, StoredEvent, Tracking
+from eventsourcing.persistence import (
+    DataError,
+    IntegrityError,
+    OperationalError,
+    StoredEvent,
+    Tracking,
+)
 from server import ServerTestCase
 
 from eventsourcing_sierradb import SierraDBDCBRecorder, SierraDBProcessRecorder, limits
 
 EVENT = DCBEvent("A", b"", ["x"])
 STORED = StoredEvent("a", 1, "topic", b"")
+
+
+class SizeLimits(ServerTestCase):
+    settings: ClassVar[dict[str, str]] = {
+        "SIERRA_APPEND_MAX_TRANSACTION_BYTES": "4096",
+        "SIERRA_NETWORK_MAX_REQUEST_BYTES": "8192",
+    }
+
+    def test_a_write_above_any_size_limit_is_a_data_error(self) -> None:
+        dcb = SierraDBDCBRecorder(self.client, "Test")
+        for position, (count, size) in enumerate([(1, 5_000), (1, 9_000), (9, 1_000)], 1):
+            with self.assertRaisesRegex(DataError, "limit"):
+                dcb.append([DCBEvent("A", bytes(size), [])] * count)
+            self.assertEqual(dcb.append([EVENT]), position)
+
+    def test_the_refusal_is_noticed_during_a_slow_upload(self) -> None:
+        dcb = SierraDBDCBRecorder(self.connect(self.url, retry_seconds=0), "Test")
+        send = socket.socket.sendall
+
+        def send_slowly(connection: socket.socket, data: bytes) -> None:
+            for start in range(0, len(data), 65_536):
+                send(connection, data[start : start + 65_536])
+                time.sleep(0.01)
+
+        with mock.patch.object(socket.socket, "sendall", send_slowly):
+            self.assertRaises(DataError, dcb.append, [DCBEvent("A", bytes(20 << 20), [])])
 
 
 class Failures(ServerTestCase):
@@ -37,6 +69,13 @@ class Failures(ServerTestCase):
         with mock.patch.object(redis.client.Pipeline, "execute", fail_once):
             yield
         self.assertEqual(errors, [])
+
+    def test_a_write_that_is_sent_in_pieces_is_stored_whole_or_conflicts(self) -> None:
+        dcb = SierraDBDCBRecorder(self.client, "Test")
+        large = DCBEvent("A", b"abc" * 300_000, [])
+        self.assertEqual(dcb.append([large], DCBAppendCondition()), 1)
+        self.assertRaises(IntegrityError, dcb.append, [large], DCBAppendCondition())
+        self.assertEqual([it.event.data for it in dcb.read()], [large.data])
 
     def test_a_write_is_stored_once_after_a_lost_reply(self) -> None:
         dcb = SierraDBDCBRecorder(self.client, "Test")

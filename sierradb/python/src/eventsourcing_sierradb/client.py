@@ -31,6 +31,9 @@ _TEMPORARY_CODES = ("TIMEOUT", "TRYAGAIN", "CLUSTERDOWN")
 # These are temporary only in a cluster, where a node with a working disk takes over.
 _DISK_CODES = ("MISCONF", "WRITEERR")
 
+# A larger request is sent in pieces of this size, so that the client notices an early refusal.
+_PIECE_BYTES = 256 * 1024
+
 _UNKNOWN_OUTCOME = " (the events may or may not have been stored)"
 
 # Before redis-py 5.3, get_connection needs a command name. Later versions warn about it.
@@ -201,6 +204,8 @@ def _connect(node: Any) -> Any:
 def _send(pipeline: Any, commands: Sequence[Command]) -> list[dict[bytes, Any]]:
     """Runs the commands, and returns the pipeline's connection to its pool."""
     with pipeline:
+        if len(commands) == 1 and _size(commands[0]) > _PIECE_BYTES:
+            return [as_map(_send_large(pipeline.connection, commands[0]))]
         for command in commands:
             pipeline.execute_command(*command)
         # If redis-py raised the error, it would put the arguments before the error code.
@@ -209,6 +214,27 @@ def _send(pipeline: Any, commands: Sequence[Command]) -> list[dict[bytes, Any]]:
         if isinstance(reply, exceptions.RedisError):
             raise reply
     return [as_map(reply) for reply in replies]
+
+
+def _size(command: Command) -> int:
+    return sum(len(word) for word in command if isinstance(word, str | bytes))
+
+
+def _send_large(connection: Any, command: Command) -> Any:
+    """Runs a command, and stops sending it as soon as the server replies.
+
+    The server resets the connection soon after it has refused an oversized request. If redis-py
+    were still sending then, it would lose the reply and report an unknown outcome.
+    """
+    request = memoryview(b"".join(connection.pack_command(*command)))
+    try:
+        while request and not connection.can_read():
+            connection.send_packed_command([request[:_PIECE_BYTES]], check_health=False)
+            request = request[_PIECE_BYTES:]
+        return connection.read_response()
+    except BaseException:
+        connection.disconnect()
+        raise
 
 
 def _code(error: exceptions.RedisError) -> str:
@@ -241,7 +267,9 @@ def _translate(error: exceptions.RedisError, *, may_be_stored: bool) -> Persiste
     # checks versions and conditions.
     if may_be_stored and _code(error) != "WRONGVER":
         return OperationalError(f"{error}{_UNKNOWN_OUTCOME}")
-    if isinstance(error, _OtherDatabaseError):
+    # redis-py sends only well-formed requests, so a protocol error reports a limit of their size.
+    is_too_large = str(error).startswith("Protocol error:")
+    if is_too_large or isinstance(error, _OtherDatabaseError | exceptions.DataError):
         return DataError(str(error))
     if isinstance(error, exceptions.AuthenticationError | exceptions.NoPermissionError):
         return OperationalError(str(error))
