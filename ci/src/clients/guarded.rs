@@ -16,7 +16,9 @@ pub(super) fn start(
 ) -> Result<(Server, PathBuf), Failure> {
     std::fs::create_dir_all(dir).map_err(Failure::file(dir))?;
     let new = "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 1";
-    let authority = format!("{new} -subj /CN=authority -keyout ca.key -out {AUTHORITY}");
+    let authority = format!(
+        "{new} -subj /CN=authority -keyout ca.key -out {AUTHORITY} -addext keyUsage=keyCertSign"
+    );
     let own = format!(
         "{new} -subj /CN=localhost -keyout server.key -out server.crt -CA {AUTHORITY} -CAkey ca.key \
          -addext basicConstraints=CA:FALSE -addext subjectAltName=DNS:localhost,IP:127.0.0.1"

@@ -233,3 +233,16 @@ fn tls_accepts_an_expired_ca_and_the_any_purpose_key_usage_although_openssl_does
         "{log:?}"
     );
 }
+
+/// Python 3.13 verifies certificates as `-x509_strict` does.
+#[test]
+fn the_certificates_of_the_manual_pass_strict_verification() {
+    let manual = include_str!("../../../../docs/operate/security.md");
+    let block = manual.split("```").find(|it| it.starts_with("sh\nnew")).unwrap();
+    let dir: &Path = &TestDir::new();
+    let mut shell = std::process::Command::new("sh");
+    let output =
+        shell.current_dir(dir).args(["-ec", block.strip_prefix("sh").unwrap()]).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    openssl(dir, &["verify -x509_strict -purpose sslserver -trusted ca.crt server.crt"]);
+}
