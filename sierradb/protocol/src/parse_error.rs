@@ -123,6 +123,10 @@ pub enum ParseError {
     InvalidEnd { what: &'static str, word: Quoted },
     #[error("invalid FROM {word}: expected LATEST, a number or MAP")]
     InvalidFrom { word: Quoted },
+    #[error(
+        "invalid FROM {word}: expected LATEST, a number, MAP, TIME <milliseconds> or AFTER <position>"
+    )]
+    InvalidGroupStart { word: Quoted },
     #[error("invalid MAP entry {word}: expected <name>=<number>")]
     InvalidMapEntry { word: Quoted },
     #[error("MAP entry {word} names a stream that is not listed before FROM")]
@@ -187,7 +191,9 @@ pub enum ParseError {
     InvalidConsumerName { word: Quoted },
     #[error("EGROUP CREATE needs FROM 0 for all events, or FROM LATEST for new ones")]
     MissingGroupStart,
-    #[error("EGROUP SEEK needs FROM: give 0, LATEST, MAP, or CURRENT to keep the positions")]
+    #[error(
+        "EGROUP SEEK needs FROM: give 0, LATEST, MAP, TIME, AFTER, or CURRENT to keep the positions"
+    )]
     MissingSeekStart,
     #[error("ALL cannot be combined with a filter: ALL removes the filter of the group")]
     AllWithFilter,
@@ -306,6 +312,7 @@ impl ParseError {
             | Self::InvalidStart { .. }
             | Self::InvalidEnd { .. }
             | Self::InvalidFrom { .. }
+            | Self::InvalidGroupStart { .. }
             | Self::InvalidMapEntry { .. }
             | Self::MapEntryNotSubscribed { .. }
             | Self::InvalidPush { .. }

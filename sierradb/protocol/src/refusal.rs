@@ -258,6 +258,18 @@ pub enum Refusal {
     )]
     SeekPastParked { partition: PartitionId },
     #[error(
+        "TIME {time_ms} is in 1970, so it is probably in seconds: give milliseconds, or use FROM 0 for all events"
+    )]
+    StartInSeconds { time_ms: u64 },
+    #[error(
+        "TIME {time_ms} is in the future: give an earlier time, or use FROM LATEST for new events"
+    )]
+    StartInFuture { time_ms: u64 },
+    #[error(
+        "sequence {sequence} of partition {partition} is not the next event of its lane or parked stream: EGROUP INFO shows the failing events, and EGROUP PARKED the parked ones"
+    )]
+    SkipNotNext { partition: PartitionId, sequence: u64 },
+    #[error(
         "the leader of bucket {bucket} runs a release without this EGROUP request; upgrade all nodes first"
     )]
     OldGroupLeader { bucket: u16 },
@@ -415,6 +427,9 @@ impl Refusal {
             | Self::WholeInGroupWith { .. }
             | Self::GroupPaused { .. }
             | Self::SeekPastParked { .. }
+            | Self::StartInSeconds { .. }
+            | Self::StartInFuture { .. }
+            | Self::SkipNotNext { .. }
             | Self::OldGroupLeader { .. }
             | Self::BeyondBatch { .. }
             | Self::NotInBatch { .. }

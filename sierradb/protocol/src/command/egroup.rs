@@ -1,6 +1,7 @@
 //! The `EGROUP` command, which manages consumer groups. The `table` module defines the specs of its subcommands.
 
 mod change;
+mod start;
 mod table;
 #[cfg(test)]
 mod tests;
@@ -10,11 +11,12 @@ use std::num::{NonZeroU32, NonZeroU64};
 use bytes::Bytes;
 
 pub use self::change::{GroupSeek, GroupUpdate};
-use self::change::{encode_start, lane_count, take_word};
+use self::change::{lane_count, take_word};
+pub use self::start::GroupStart;
+use self::start::{encode_start, parse_start};
 pub(super) use self::table::SPEC;
 use crate::args::{Args, Upper, parse_number, set_once};
 use crate::command::arguments::{bounded, switch_on};
-use crate::command::epsub::map_partition;
 use crate::command::escan::{encode_fields, field_list};
 use crate::command::filter_options::{FilterOptions, encode_filter};
 use crate::command::follow_from::FollowFrom;
@@ -115,6 +117,15 @@ pub enum EGroup {
     Update(GroupUpdate),
     /// Moves a group, and optionally changes its lanes or its filter.
     Seek(GroupSeek),
+    /// Marks one event as done without delivering it. It must be the next event of its lane or of its parked stream.
+    Skip {
+        /// The name of the consumer group.
+        group: GroupName,
+        /// The partition of the event.
+        partition: PartitionId,
+        /// The partition sequence of the event.
+        sequence: u64,
+    },
 }
 
 /// `EGROUP CREATE`: creates a consumer group.
@@ -138,6 +149,8 @@ pub struct GroupCreate {
     pub revisit_ms: Option<u64>,
     /// The number of workers that can share a partition, from 1 to 32.
     pub lanes: u8,
+    /// A time or a position to start from. If it is set, `from` has no effect.
+    pub start: Option<GroupStart>,
 }
 
 /// `EGROUP READ`: leases a group's next batch of events to a consumer.
@@ -195,6 +208,7 @@ impl EGroup {
             | Self::Release { group, .. }
             | Self::Park { group, .. }
             | Self::Retry { group, .. }
+            | Self::Skip { group, .. }
             | Self::Wait { group, .. } => Some(group),
         }
     }
@@ -217,6 +231,7 @@ impl EGroup {
             Self::Resume(_) => "RESUME",
             Self::Update(_) => "UPDATE",
             Self::Seek(_) => "SEEK",
+            Self::Skip { .. } => "SKIP",
         }
     }
 
@@ -231,6 +246,10 @@ impl EGroup {
             Self::Resume(_) | Self::Retry { stream: None, .. } => {}
             Self::Update(update) => update.encode(words),
             Self::Seek(seek) => seek.encode(words),
+            Self::Skip { partition, sequence, .. } => {
+                words.text(partition.get());
+                words.text(sequence);
+            }
             Self::Fail { delivery, sequence, delay_ms, reason, .. } => {
                 words.text(delivery.partition.get());
                 words.text(delivery.number);
@@ -289,6 +308,11 @@ impl EGroup {
         Ok(Self::Wait { group, partition, sequence, timeout_ms: position(args, "timeout")? }.into())
     }
 
+    fn parse_skip(args: &mut Args<'_>) -> Result<AnyCommand, ParseError> {
+        let (group, partition) = (group(args)?, partition(args)?);
+        Ok(Self::Skip { group, partition, sequence: position(args, "sequence")? }.into())
+    }
+
     fn parse_retry(args: &mut Args<'_>) -> Result<AnyCommand, ParseError> {
         let group = group(args)?;
         if args.is_empty() {
@@ -324,6 +348,7 @@ impl GroupCreate {
             delay_ms: 0,
             revisit_ms: None,
             lanes: 1,
+            start: None,
         }
     }
 
@@ -353,7 +378,7 @@ impl GroupCreate {
         let mut filter = FilterOptions::default();
         while let Some(word) = args.next_word() {
             match Upper::of(&word).as_bytes() {
-                b"FROM" => set_once(&mut from, "FROM", FollowFrom::parse(args, map_partition)?)?,
+                b"FROM" => set_once(&mut from, "FROM", parse_start(args)?)?,
                 b"LANES" => set_once(&mut lanes, "LANES", lane_count(args)?)?,
                 option if settings.take(option, args)? || filter.take(option, args)? => {}
                 _ => {
@@ -366,9 +391,11 @@ impl GroupCreate {
                 }
             }
         }
+        let (from, start) = from.ok_or(ParseError::MissingGroupStart)?;
         let create = Self {
             group: settings.group,
-            from: from.ok_or(ParseError::MissingGroupStart)?,
+            from,
+            start,
             lease_ms: settings.lease_ms.unwrap_or(LEASE_DEFAULT_MS),
             tries: settings.tries.flatten(),
             delay_ms: settings.delay_ms.unwrap_or(0),
@@ -380,7 +407,7 @@ impl GroupCreate {
     }
 
     fn encode(&self, words: &mut Words) {
-        encode_start(&self.from, words);
+        encode_start(Some(&self.from), self.start, words);
         words.option("LEASE", Some(self.lease_ms));
         words.option("TRIES", self.tries);
         // Defaults are left out, because 0.6.0 reads the stored request and does not know these options.

@@ -106,7 +106,7 @@ impl<Name> FollowFrom<Name> {
 
 fn is_keyword(upper: &[u8]) -> bool {
     matches!(upper, b"FROM" | b"WINDOW" | b"PUSH" | b"DEFAULT" | b"LEASE" | b"TRIES")
-        || matches!(upper, b"DELAY" | b"REVISIT" | b"LANES" | b"ALL")
+        || matches!(upper, b"DELAY" | b"REVISIT" | b"LANES" | b"ALL" | b"DRYRUN")
         || READ_OPTIONS.contains(&upper)
         || filter_option(upper).is_some()
 }

@@ -90,7 +90,7 @@ pub use ecluster::ECluster;
 pub use eerase::{EErase, EraseTarget};
 pub use eerasure::{EErasure, ErasureCursor};
 pub use eget::{EGet, EGetPositioned};
-pub use egroup::{EGroup, GroupCreate, GroupRead, GroupSeek, GroupUpdate, RetryStream};
+pub use egroup::{EGroup, GroupCreate, GroupRead, GroupSeek, GroupStart, GroupUpdate, RetryStream};
 pub use emappend::EMAppend;
 pub use entry::{ALL_CATEGORIES, CATEGORIES, Entry};
 pub use epscan::EPScan;

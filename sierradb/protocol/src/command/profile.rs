@@ -170,12 +170,14 @@ impl<'a> Profile<'a> {
             | EGroup::Fail { .. } => EXCLUSIVE,
             EGroup::Seek(it) => Self {
                 needs: it.filter.as_ref().map_or(Needs::Nothing, Needs::Filter),
-                is_audited: true,
+                is_audited: !it.is_dry_run,
                 ..EXCLUSIVE
             },
-            EGroup::Delete(_) | EGroup::Retry { .. } | EGroup::Resume(_) | EGroup::Update(_) => {
-                Self { is_audited: true, ..EXCLUSIVE }
-            }
+            EGroup::Delete(_)
+            | EGroup::Retry { .. }
+            | EGroup::Resume(_)
+            | EGroup::Skip { .. }
+            | EGroup::Update(_) => Self { is_audited: true, ..EXCLUSIVE },
         }
     }
 

@@ -1,8 +1,9 @@
-//! The replies of `EGROUP READ`, `EGROUP INFO` and `EGROUP PARKED`.
+//! The replies of `EGROUP READ`, `EGROUP INFO`, `EGROUP PARKED` and `EGROUP SEEK … DRYRUN`.
 
 use bytes::Bytes;
 use uuid::Uuid;
 
+use crate::args::parse_number;
 use crate::field::FieldList;
 use crate::group::Delivery;
 use crate::partition::PartitionId;
@@ -168,6 +169,23 @@ pub struct GroupPartition {
     pub resumes_in_ms: u64,
     /// The reason of the last failure, until a batch is completely acknowledged.
     pub last_error: Option<String>,
+    /// When the oldest waiting event outside parked streams became due, in milliseconds since the Unix epoch. With
+    /// `DELAY`, this can be in the future.
+    pub waiting_since_ms: Option<u64>,
+    /// The event whose failures `tries` counts.
+    pub failing: Option<FailingEvent>,
+}
+
+/// An event that holds up a partition of a consumer group, because its deliveries fail.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct FailingEvent {
+    /// The id of its stream.
+    pub stream_id: Bytes,
+    /// Its version in the stream.
+    pub stream_version: u64,
+    /// Its sequence, which `EGROUP SKIP` takes.
+    pub partition_sequence: u64,
 }
 
 impl GroupInfo {
@@ -179,6 +197,20 @@ impl GroupInfo {
     /// Returns the total number of parked streams (streams held back after a failure) across all partitions.
     pub fn parked(&self) -> u64 {
         self.partitions.iter().map(|it| it.parked).sum()
+    }
+
+    /// Returns the `SINCE` of the group's filter.
+    pub fn since_ms(&self) -> Option<u64> {
+        let mut words = self.filter.iter();
+        loop {
+            match &**words.next()? {
+                b"SINCE" => return parse_number(words.next()?),
+                b"OR" | b"NOPAYLOAD" => {}
+                _ => {
+                    words.next();
+                }
+            }
+        }
     }
 
     /// Writes the reply.
@@ -253,11 +285,13 @@ impl GroupPartition {
             parked: 0,
             resumes_in_ms: 0,
             last_error: None,
+            waiting_since_ms: None,
+            failing: None,
         }
     }
 
     fn write_to<S: Sink + ?Sized>(&self, sink: &mut S) {
-        sink.map(8);
+        sink.map(10);
         write_number(sink, "partition", self.partition.get());
         write_number(sink, "next", self.next);
         write_number(sink, "lag", self.lag);
@@ -266,6 +300,16 @@ impl GroupPartition {
         write_number(sink, "parked", self.parked);
         write_number(sink, "resumes_in", self.resumes_in_ms);
         write_text(sink, "last_error", self.last_error.as_deref());
+        sink.word("waiting_since");
+        match self.waiting_since_ms {
+            Some(ms) => sink.integer(ms),
+            None => sink.null(),
+        }
+        sink.word("failing");
+        match &self.failing {
+            Some(event) => event.write_to(sink),
+            None => sink.null(),
+        }
     }
 
     fn read(value: &Value) -> Result<Self, ReplyError> {
@@ -283,6 +327,75 @@ impl GroupPartition {
                 .map(Value::text)
                 .transpose()?
                 .map(str::to_owned),
+            waiting_since_ms: added(&fields, "waiting_since").map(Value::number).transpose()?,
+            failing: added(&fields, "failing").map(FailingEvent::read).transpose()?,
+        })
+    }
+}
+
+impl FailingEvent {
+    fn write_to<S: Sink + ?Sized>(&self, sink: &mut S) {
+        sink.map(3);
+        sink.word("stream_id");
+        sink.bulk(&self.stream_id);
+        write_number(sink, "stream_version", self.stream_version);
+        write_number(sink, "partition_sequence", self.partition_sequence);
+    }
+
+    fn read(value: &Value) -> Result<Self, ReplyError> {
+        let fields = Fields::of(value)?;
+        Ok(Self {
+            stream_id: fields.get("stream_id")?.bytes()?,
+            stream_version: fields.get("stream_version")?.number()?,
+            partition_sequence: fields.get("partition_sequence")?.number()?,
+        })
+    }
+}
+
+/// The reply of `EGROUP SEEK … DRYRUN`.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct SeekPreview {
+    /// The filter that the group would have, as arguments of `EGROUP CREATE`.
+    pub filter: Vec<Bytes>,
+    /// The number of waiting events before the new positions, including those of parked streams.
+    pub dropped: u64,
+    /// The number of events that the group has passed and would go back to.
+    pub repeated: u64,
+    /// The number of streams that would no longer be parked.
+    pub unparked: u64,
+    /// If false, the server could not examine all events, and `dropped` and `repeated` are upper bounds.
+    pub is_exact: bool,
+}
+
+impl SeekPreview {
+    /// Writes the reply.
+    pub fn write_to<S: Sink + ?Sized>(&self, sink: &mut S) {
+        sink.map(5);
+        sink.word("filter");
+        sink.array(self.filter.len());
+        self.filter.iter().for_each(|word| sink.bulk(word));
+        write_number(sink, "dropped", self.dropped);
+        write_number(sink, "repeated", self.repeated);
+        write_number(sink, "unparked", self.unparked);
+        sink.word("exact");
+        sink.boolean(self.is_exact);
+    }
+
+    /// Decodes the reply.
+    ///
+    /// # Errors
+    ///
+    /// Fails if `value` is an error or a different kind of reply.
+    pub fn read(value: &Value) -> Result<Self, ReplyError> {
+        let fields = Fields::of(value)?;
+        let filter = fields.get("filter")?.items()?.iter().map(Value::bytes);
+        Ok(Self {
+            filter: filter.collect::<Result<_, _>>()?,
+            dropped: fields.get("dropped")?.number()?,
+            repeated: fields.get("repeated")?.number()?,
+            unparked: fields.get("unparked")?.number()?,
+            is_exact: fields.get("exact")?.boolean()?,
         })
     }
 }

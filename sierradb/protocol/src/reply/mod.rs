@@ -38,7 +38,8 @@ pub use event::{Event, EventFields};
 pub use fields::{Fields, ReplyError};
 pub use gaps::{TrimmedFrame, read_first_version, read_frame_erased, read_trimmed};
 pub use group::{
-    GroupBatch, GroupBatchView, GroupInfo, GroupPartition, ParkedStream, write_group_batch_head,
+    FailingEvent, GroupBatch, GroupBatchView, GroupInfo, GroupPartition, ParkedStream, SeekPreview,
+    write_group_batch_head,
 };
 pub use hello::HelloReply;
 pub use info::{InfoSelection, InfoText};

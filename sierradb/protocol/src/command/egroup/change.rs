@@ -2,10 +2,10 @@
 
 use std::num::NonZeroU32;
 
+use super::start::{GroupStart, encode_start, parse_start};
 use super::{EGroup, group};
 use crate::args::{Args, Upper, set_once};
-use crate::command::arguments::bounded;
-use crate::command::epsub::map_partition;
+use crate::command::arguments::{bounded, switch_on};
 use crate::command::filter_options::{FilterOptions, encode_filter};
 use crate::command::follow_from::FollowFrom;
 use crate::command::suggest::{ArgPosition, unknown_option};
@@ -48,6 +48,10 @@ pub struct GroupSeek {
     pub lanes: Option<u8>,
     /// The new filter, or `None` to keep it. An empty filter is `ALL`.
     pub filter: Option<Filter>,
+    /// A time or a position to start from. If it is set, `from` has no effect.
+    pub start: Option<GroupStart>,
+    /// Whether the server changes nothing, and replies with a [`SeekPreview`](crate::reply::SeekPreview) instead of `OK`.
+    pub is_dry_run: bool,
 }
 
 impl GroupUpdate {
@@ -140,22 +144,31 @@ impl GroupUpdate {
 impl GroupSeek {
     /// Creates a request that keeps the lanes and the filter.
     pub fn new(group: GroupName, from: Option<FollowFrom<PartitionSelector>>) -> Self {
-        Self { group, from, lanes: None, filter: None }
+        Self { group, from, lanes: None, filter: None, start: None, is_dry_run: false }
     }
 
     pub(super) fn parse(args: &mut Args<'_>) -> Result<AnyCommand, ParseError> {
-        const OPTIONS: &[&str] =
-            &["FROM", "LANES", "ALL", "NAME", "PREFIX", "TAG", "OR", "SINCE", "NOPAYLOAD"];
-        let group = group(args)?;
+        const OPTIONS: &[&str] = &[
+            "FROM",
+            "LANES",
+            "DRYRUN",
+            "ALL",
+            "NAME",
+            "PREFIX",
+            "TAG",
+            "OR",
+            "SINCE",
+            "NOPAYLOAD",
+        ];
+        let (group, mut is_dry_run) = (group(args)?, false);
         let (mut from, mut lanes, mut all, mut filter) =
             (None, None, None, FilterOptions::default());
         while let Some(word) = args.next_word() {
             match Upper::of(&word).as_bytes() {
                 b"FROM" if take_word(args, b"CURRENT") => set_once(&mut from, "FROM", None)?,
-                b"FROM" => {
-                    set_once(&mut from, "FROM", Some(FollowFrom::parse(args, map_partition)?))?
-                }
+                b"FROM" => set_once(&mut from, "FROM", Some(parse_start(args)?))?,
                 b"LANES" => set_once(&mut lanes, "LANES", lane_count(args)?)?,
+                b"DRYRUN" => switch_on(&mut is_dry_run, "DRYRUN")?,
                 b"ALL" => set_once(&mut all, "ALL", Filter::default())?,
                 option if filter.take(option, args)? => {}
                 _ => {
@@ -172,28 +185,22 @@ impl GroupSeek {
         if all.is_some() && filter.is_some() {
             return Err(ParseError::AllWithFilter);
         }
-        let from = from.ok_or(ParseError::MissingSeekStart)?;
-        Ok(EGroup::Seek(Self { group, from, lanes, filter: filter.or(all) }).into())
+        let (from, start) = from.ok_or(ParseError::MissingSeekStart)?.unzip();
+        let (filter, start) = (filter.or(all), start.flatten());
+        Ok(EGroup::Seek(Self { group, from, lanes, filter, start, is_dry_run }).into())
     }
 
     pub(super) fn encode(&self, words: &mut Words) {
-        match &self.from {
-            Some(from) => encode_start(from, words),
-            None => words.option("FROM", Some("CURRENT")),
-        }
+        encode_start(self.from.as_ref(), self.start, words);
         words.option("LANES", self.lanes);
+        if self.is_dry_run {
+            words.keyword("DRYRUN");
+        }
         match &self.filter {
             Some(filter) if *filter == Filter::default() => words.keyword("ALL"),
             Some(filter) => encode_filter(filter, words),
             None => {}
         }
-    }
-}
-
-pub(super) fn encode_start(from: &FollowFrom<PartitionSelector>, words: &mut Words) {
-    match from {
-        FollowFrom::Latest => words.option("FROM", Some("LATEST")),
-        FollowFrom::At(_) | FollowFrom::Map { .. } => from.encode(words),
     }
 }
 

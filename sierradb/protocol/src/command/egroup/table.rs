@@ -18,6 +18,9 @@ const NONE: Argument = Argument::token("NONE", "none");
 const LEASE: Argument = MILLISECONDS.behind("LEASE").optional();
 const DELAY: Argument = MILLISECONDS.behind("DELAY").optional();
 const LANES: Argument = Argument::option("LANES", "lanes", Kind::Integer);
+const SEQUENCES: Argument = Argument { token: None, optional: false, ..FROM };
+const TIME: Argument = Argument::new("timestamp", Kind::UnixTime).behind("TIME");
+const AFTER: Argument = Argument::new("position", Kind::String).behind("AFTER");
 
 const READS: Spec =
     Spec { flags: &[Flag::ReadOnly], group: "subscription", since: "0.6.0", arity: 3, ..BASE };
@@ -49,7 +52,7 @@ pub(in crate::command) const SPEC: Spec = Spec {
             summary: "Creates a group, unless it exists with the same arguments.",
             arguments: &[
                 GROUP,
-                Argument { optional: false, ..FROM },
+                Argument::new("start", Kind::OneOf(&[SEQUENCES, TIME, AFTER])).behind("FROM"),
                 LEASE,
                 TRIES.behind("TRIES").optional(),
                 DELAY,
@@ -172,17 +175,24 @@ pub(in crate::command) const SPEC: Spec = Spec {
                 GROUP,
                 Argument::new(
                     "start",
-                    Kind::OneOf(&[
-                        Argument::token("CURRENT", "current"),
-                        Argument { token: None, optional: false, ..FROM },
-                    ]),
+                    Kind::OneOf(&[Argument::token("CURRENT", "current"), SEQUENCES, TIME, AFTER]),
                 )
                 .behind("FROM"),
                 LANES,
+                Argument::token("DRYRUN", "dryrun").optional(),
                 Argument::token("ALL", "all").optional(),
                 FILTER,
             ],
             parse_any: Some(GroupSeek::parse),
+            ..ADMIN
+        },
+        Spec {
+            name: "SKIP",
+            arity: 5,
+            since: "0.8.0",
+            summary: "Marks the next event of a lane or of a parked stream as done, without delivering it.",
+            arguments: &[GROUP, PARTITION, SEQUENCE],
+            parse_any: Some(EGroup::parse_skip),
             ..ADMIN
         },
         Spec {

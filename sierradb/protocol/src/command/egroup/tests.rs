@@ -32,6 +32,10 @@ fn every_egroup_subcommand_round_trips() {
         "EGROUP SEEK g FROM MAP 1=5 LANES 1",
         "EGROUP SEEK g FROM MAP 1=5 ALL",
         "EGROUP SEEK g FROM LATEST",
+        "EGROUP SEEK g FROM MAP 1=5 DRYRUN",
+        "EGROUP SEEK g FROM AFTER 00000000000000010002000000000000000a",
+        "EGROUP CREATE g FROM TIME 5 LEASE 100",
+        "EGROUP SKIP g 1 2",
     ] {
         assert_eq!(parse(line).unwrap().to_args(), line.split(' ').collect::<Vec<_>>());
     }
@@ -57,6 +61,8 @@ fn egroup_parse_errors_identify_the_invalid_argument() {
         ("EGROUP UPDATE g", "needs a setting"),
         ("EGROUP UPDATE g PAUSED 1", "invalid PAUSED '1'"),
         ("EGROUP UPDATE g LANES 2", "EGROUP SEEK"),
+        ("EGROUP SEEK g FROM AFTER 5", "invalid AFTER '5'"),
+        ("EGROUP SEEK g FROM today", "TIME <milliseconds>"),
         ("EGROUP SEEK g LANES 2", "needs FROM"),
         ("EGROUP SEEK g FROM 0 ALL NAME A", "ALL cannot"),
     ] {
