@@ -87,6 +87,20 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "Consumer group {{ $labels.group }} lags by more than 100,000 events. Run sierradb group info {{ $labels.group }}."
+      - alert: SierraDBGroupWaiting
+        expr: >
+          max by (job, group) (max_over_time(sierradb_group_oldest_waiting_seconds[3m])) > 300
+          unless max by (job, group) (sierradb_group_paused) == 1
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "An event has waited for consumer group {{ $labels.group }} for more than five minutes. It keeps failing, or the workers have stopped or are behind. Run sierradb group info {{ $labels.group }}."
+      - alert: SierraDBGroupPaused
+        expr: max by (job, group) (sierradb_group_paused) == 1
+        for: 30m
+        labels: { severity: warning }
+        annotations:
+          summary: "Consumer group {{ $labels.group }} is paused and delivers nothing. To continue, run sierradb group update {{ $labels.group }} --paused no."
       - alert: SierraDBGroupStreamsParked
         expr: max_over_time((sum by (job, group) (sierradb_group_parked_streams))[3m:1m]) > 0
         for: 5m

@@ -218,15 +218,31 @@ test("see why a partition of a group waits, as plain text", async (t) => {
   const page = await open(t, browser, server.url + "group?group=mailer");
   const waiting = page.getByLabel("Waiting partitions");
   const [number, wait, ...rest] = await waiting.locator("td").allTextContents();
-  assert.deepEqual([number, ...rest], [String(partition), reason]);
+  assert.deepEqual([number, ...rest], [String(partition), reason, "1 of version 0 of order-7"]);
   assert.match(wait, /^(2\d|30)(\.\d)? min$/);
 
   await server.send("EGROUP RESUME mailer");
   const retry = await read();
   await see(page, "Each lane can have its own consumer.");
-  assert.deepEqual(await waiting.locator("td").allTextContents(), [number, "now", reason]);
+  assert.deepEqual(await waiting.locator("td").allTextContents(), [number, "now", ...rest]);
   await server.send(`EGROUP ACK mailer ${partition} ${retry.delivery} ${retry.next}`);
   await waiting.waitFor({ state: "detached" });
+});
+
+test("the overview names an event that keeps failing, and a paused group", async (t) => {
+  const server = await startServer(t);
+  await server.send("EAPPEND order-7 Placed");
+  await server.send("EGROUP CREATE mailer FROM 0");
+  for (let tries = 0; tries < 5; tries++) {
+    const { partition, delivery } = await server.send("EGROUP READ mailer worker-1 BLOCK 20000");
+    await server.send(`EGROUP FAIL mailer ${partition} ${delivery} 0 0`);
+  }
+  await server.send("EGROUP UPDATE mailer PAUSED yes");
+  const page = await open(t, browser, server.url);
+  await see(page, "The group mailer is paused.");
+  await see(page, "The group mailer waits for version 0 of order-7, which has failed 5 times.");
+  await follow(page, "version 0 of order-7");
+  assert.match(page.url(), /event\?.*version=0/);
 });
 
 test("see traffic, a lagging subscription and a slow request", async (t) => {

@@ -94,5 +94,5 @@ pub const ERASE_REASON_MAX_BYTES: usize = 255;
 /// The number of failed deliveries of one event from which the server's log, `sierradb group` and the console warn.
 pub const GROUP_TRIES_WARNED: u32 = 5;
 
-/// Timestamps that were probably meant as seconds: as milliseconds they lie in 1970, and as seconds in 2001 to 2286.
-pub const TIMESTAMPS_LIKE_SECONDS: std::ops::Range<u64> = 1_000_000_000..10_000_000_000;
+/// Timestamps that were probably meant as seconds: as milliseconds they lie before 1974.
+pub const TIMESTAMPS_LIKE_SECONDS: std::ops::Range<u64> = 100_000_000..100_000_000_000;

@@ -257,9 +257,7 @@ pub enum Refusal {
         "partition {partition} has parked streams, whose events would be lost if it kept its position: finish them with EGROUP RETRY, or give a position"
     )]
     SeekPastParked { partition: PartitionId },
-    #[error(
-        "TIME {time_ms} is in 1970, so it is probably in seconds: give milliseconds, or use FROM 0 for all events"
-    )]
+    #[error("TIME {time_ms} looks like seconds: give milliseconds, or use FROM 0 for all events")]
     StartInSeconds { time_ms: u64 },
     #[error(
         "TIME {time_ms} is in the future: give an earlier time, or use FROM LATEST for new events"

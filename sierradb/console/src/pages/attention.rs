@@ -2,12 +2,14 @@
 
 use maud::{Markup, html};
 use sierradb_client::{GroupInfo, Value};
+use sierradb_protocol::limits::GROUP_TRIES_WARNED;
 
 use crate::link::Link;
 use crate::server::{Properties, field, number, text};
 use crate::view::format::{count, name, plural, seconds, size};
 
 const LAG_EVENTS: u64 = 100_000;
+const WAITING_SECONDS: u64 = 300;
 const CERTIFICATE_SECONDS: u64 = 14 * 86_400;
 const CLOCK_AHEAD_MS: u64 = 10_000;
 
@@ -18,12 +20,15 @@ const DISK_FREE_BYTES: u64 = 2 << 30;
 #[derive(Default)]
 pub(super) struct Attention {
     lines: Vec<Markup>,
+    /// The time of `check_server`.
+    now_secs: u64,
     /// Descriptions of the parts that the console could not check for problems, such as "the replicas".
     pub(super) unchecked: Vec<String>,
 }
 
 impl Attention {
     pub(super) fn check_server(&mut self, info: &Properties, now_secs: u64) {
+        self.now_secs = now_secs;
         if let ranges @ 1.. = info.number("quarantined") {
             let first = info.text("damaged_0").replace(',', ", ");
             self.add(
@@ -84,6 +89,12 @@ impl Attention {
             let subject = html! { a href=(Link::to("cluster")) { "Node " (number(node, "node_id").unwrap_or(0)) } };
             self.add("bad", "nodes", &html! { (subject) " is " (text(field(node, "status"))) ". " (text(field(node, "reason"))) });
         }
+        for node in nodes.iter().filter(|node| text(field(node, "status")) == "up") {
+            if let stuck @ 1.. = field(node, "stuck").items().unwrap_or_default().len() as u64 {
+                let id = number(node, "node_id").unwrap_or(0);
+                self.add("bad", "stuck-replicas", &html! { "Node " (id) " has " (plural(stuck, "stuck replica")) ", because its disk is full or has failed." });
+            }
+        }
         for warning in super::cluster::warnings(status) {
             self.add("warn", "placement", &html! { (warning) });
         }
@@ -112,6 +123,22 @@ impl Attention {
 
     pub(super) fn check_group(&mut self, group: &GroupInfo) {
         let subject = html! { "The group " a href=(Link::to("group").with("group", &group.name)) { (name(&group.name)) } };
+        let failing = group.partitions.iter().filter(|it| it.tries >= GROUP_TRIES_WARNED);
+        let since_ms = group.partitions.iter().filter_map(|it| it.waiting_since_ms).min();
+        let waited = since_ms.map_or(0, |it| self.now_secs.saturating_sub(it / 1_000));
+        if group.is_paused {
+            self.add("warn", "waiting-groups", &html! { (subject) " is paused." });
+        }
+        if let Some(row) = failing.max_by_key(|it| it.tries) {
+            let event = super::groups::failing_event(group, row);
+            self.add("warn", "waiting-groups", &html! { (subject) " waits for " (event) ", which has failed " (plural(row.tries.into(), "time")) "." });
+        } else if waited > WAITING_SECONDS && !group.is_paused {
+            self.add(
+                "warn",
+                "waiting-groups",
+                &html! { (subject) " has an event that has waited for " (seconds(waited)) "." },
+            );
+        }
         if group.parked() > 0 {
             self.add(
                 "warn",

@@ -3,6 +3,8 @@
 use futures_util::{StreamExt, stream};
 use maud::{Markup, html};
 use sierradb_client::{GroupInfo, ParkedStream};
+use sierradb_protocol::limits::TIMESTAMPS_LIKE_SECONDS;
+use sierradb_protocol::reply::GroupPartition;
 
 use crate::error::{PageError, Result};
 use crate::limits::REQUESTS_IN_FLIGHT;
@@ -106,7 +108,7 @@ pub(super) async fn show(visit: &mut Visit) -> Result<Content> {
     let waiting: Vec<_> = group
         .partitions
         .iter()
-        .filter(|it| it.resumes_in_ms > 0 || it.last_error.is_some())
+        .filter(|it| it.resumes_in_ms > 0 || it.tries > 0 || it.last_error.is_some())
         .collect();
     let (waiting, waiting_pages) = paged(&waiting, link, "waiting")?;
     Ok(visit.live(html! {
@@ -122,6 +124,9 @@ pub(super) async fn show(visit: &mut Visit) -> Result<Content> {
             (fact("Filter", html! { code { (filter(&group)) } }))
         }
         (filter_hints(&group))
+        @if let Some(time) = group.since_ms().filter(|it| TIMESTAMPS_LIKE_SECONDS.contains(it)) {
+            p.notice.warn { "SINCE takes milliseconds, so " (time) " is a time in the 1970s. If you meant seconds, give " (time) "000." }
+        }
         @if group.is_paused {
             p { span.badge.warn { "paused" } " The group delivers nothing. This command lets it continue." }
             (command(&visit.console.options, &["EGROUP", "UPDATE", id, "PAUSED", "no"]))
@@ -130,11 +135,12 @@ pub(super) async fn show(visit: &mut Visit) -> Result<Content> {
             h2 { "Waiting partitions" }
             (waiting_pages)
             (table("Waiting partitions", "", &html! {
-                thead { tr { th.number { "Partition" } th.number { "Resumes in" } th { "Last error" } } }
+                thead { tr { th.number { "Partition" } th.number { "Resumes in" } th { "Last error" } th { "Failures" } } }
                 tbody { @for it in waiting { tr {
                     td.number { (it.partition.get()) }
                     td.number { @if it.resumes_in_ms > 0 { (millis(it.resumes_in_ms)) } @else { "now" } }
                     td.wrap { @if let Some(error) = &it.last_error { (name(error)) } }
+                    td.wrap { @if it.tries > 0 { (it.tries) " of " (failing_event(&group, it)) } }
                 } } }
             }))
         }
@@ -176,6 +182,16 @@ pub(super) async fn show(visit: &mut Visit) -> Result<Content> {
             }))
         }
     }))
+}
+
+/// Names the event that holds up a partition. Servers before 0.8.0 do not report it.
+pub(super) fn failing_event(group: &GroupInfo, row: &GroupPartition) -> Markup {
+    let partition = row.partition.get();
+    let Some(event) = &row.failing else { return html! { "an event of partition " (partition) } };
+    let link = Link::to("group").with("group", &group.name).with("partition", partition);
+    html! { a href=(link.with("sequence", event.partition_sequence)) {
+        "version " (event.stream_version) " of " (name(&lossy(&event.stream_id)))
+    } }
 }
 
 fn filter(group: &GroupInfo) -> Markup {

@@ -37,6 +37,15 @@ pub(crate) fn has_wildcard(value: &[u8]) -> bool {
     value.contains(&b'*')
 }
 
+/// Returns a warning if the timestamp of `option` was probably given in seconds.
+pub(crate) fn time_in_seconds(option: &str, time_ms: Option<u64>) -> Option<String> {
+    let time =
+        time_ms.filter(|it| sierradb_protocol::limits::TIMESTAMPS_LIKE_SECONDS.contains(it))?;
+    Some(format!(
+        "{option} takes milliseconds, so {time} is a time in the 1970s; if you meant seconds, give {time}000"
+    ))
+}
+
 /// Returns the warning for a wildcard in the value of `option`, which is `PREFIX`, `NAME` or `TAG`.
 pub(crate) fn no_wildcards(option: &str) -> String {
     let remedy = match option {

@@ -2,10 +2,11 @@
 
 use std::ops::Range;
 
-use sierradb::{ReadError, ReadRange, TimedEvent};
-use sierradb_protocol::{PartitionId, Position};
+use sierradb::{Horizon, ReadError, ReadRange, TimedEvent};
+use sierradb_protocol::{PartitionId, Position, Refusal};
 
 use super::store::Store;
+use crate::base::errors;
 use crate::base::limits::SPAN_GROWTH;
 
 /// Returns the position of an event that was read with its append time.
@@ -31,9 +32,44 @@ pub(crate) async fn position_at(
     }
 }
 
+/// Like `boundary`, for the events up to `horizon`. No event can appear before that any more, so the result is final.
+pub(crate) async fn final_boundary(
+    store: &Store,
+    horizon: &Horizon,
+    partition: PartitionId,
+    is_early: impl Fn(Position) -> bool,
+) -> Result<u64, ReadError> {
+    let end = match end_at(horizon, partition) {
+        u64::MAX => store.certain_end(partition).await?,
+        end => end,
+    };
+    boundary(store, partition, end, is_early).await
+}
+
+/// Refuses a position that belongs to no event up to `horizon`.
+pub(crate) async fn check_position(
+    store: &Store,
+    horizon: &Horizon,
+    position: Position,
+) -> Result<(), Refusal> {
+    let Position { time_ns, partition, sequence } = position;
+    if time_ns > horizon.time_ns || sequence >= end_at(horizon, partition) {
+        return Err(Refusal::PositionAhead { position });
+    }
+    // After a restore or an import, another event can have the same sequence.
+    match position_at(store, partition, sequence).await.map_err(errors::of_read)? {
+        Some(stored) if stored != position => Err(Refusal::PositionAhead { position }),
+        Some(_) | None => Ok(()),
+    }
+}
+
+fn end_at(horizon: &Horizon, partition: PartitionId) -> u64 {
+    horizon.ends.get(usize::from(partition.get())).copied().unwrap_or(0)
+}
+
 /// Returns the sequence that separates the events whose position `is_early` from the later ones. All events before `end`
 /// must be committed. Trimmed events of unknown time next to that boundary count as later.
-pub(crate) async fn boundary(
+async fn boundary(
     store: &Store,
     partition: PartitionId,
     end: u64,

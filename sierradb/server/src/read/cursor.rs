@@ -11,7 +11,7 @@ use super::ahead::{self, Ahead};
 use super::concurrent::{look_up, read_each};
 use super::plan::Reader;
 use crate::base::errors;
-use crate::data::positions::{boundary, position_at};
+use crate::data::positions::{check_position, final_boundary};
 
 /// Returns one read source per partition, each starting at the sequence that `cursor` stores for that partition.
 pub(super) async fn sources_at(reader: &Reader, cursor: &Cursor) -> Result<Sources, Refusal> {
@@ -47,21 +47,15 @@ pub(super) async fn sources_in_order(
     is_reversed: bool,
 ) -> Result<Sources, Refusal> {
     let store = &reader.database;
-    // No event can appear before the horizon any more, so the division is final.
     let horizon = &store.horizon().await?;
-    let end_of = |it: PartitionId| horizon.ends.get(usize::from(it.get())).copied().unwrap_or(0);
     let is_early = |it: Position| match start {
         AllStart::Latest => it.time_ns <= horizon.time_ns,
         AllStart::Position(position) if is_reversed => it < position,
         AllStart::Position(position) => it <= position,
     };
-    let ends = (0..store.partition_count()).map(PartitionId::new).map(|it| (it, end_of(it)));
-    let sources = read_each(store, ends.collect(), |(partition, end)| async move {
-        let end = match end {
-            u64::MAX => store.certain_end(partition).await?,
-            end => end,
-        };
-        let next = boundary(store, partition, end, is_early).await?;
+    let partitions = (0..store.partition_count()).map(PartitionId::new).map(|it| (it, ()));
+    let sources = read_each(store, partitions.collect(), |(partition, ())| async move {
+        let next = final_boundary(store, horizon, partition, is_early).await?;
         Ok::<_, ReadError>(Source::new(partition, Subject::Partition, next))
     });
     // Corruption can hide the newest events, so its error takes precedence over the refusal.
@@ -69,17 +63,7 @@ pub(super) async fn sources_in_order(
     sources.sort_by_key(|it| it.partition);
     let sources = Sources::new(sources);
     let AllStart::Position(position) = start else { return Ok(sources) };
-    if position.time_ns > horizon.time_ns || position.sequence >= end_of(position.partition) {
-        return Err(Refusal::PositionAhead { position });
-    }
-    // After a restore or an import, another event can have the same sequence.
-    match position_at(store, position.partition, position.sequence)
-        .await
-        .map_err(errors::of_read)?
-    {
-        Some(stored) if stored != position => Err(Refusal::PositionAhead { position }),
-        Some(_) | None => Ok(sources),
-    }
+    check_position(store, horizon, position).await.map(|()| sources)
 }
 
 /// Returns the positions of a cursor that was issued before this database was restored, and so has the previous

@@ -6,7 +6,7 @@ use time::{Date, OffsetDateTime, PrimitiveDateTime};
 
 /// Numbers in this range are assumed to be seconds, given by mistake. As seconds they are times between 1973 and 5138,
 /// while as milliseconds they would be in the early 1970s.
-const SURELY_SECONDS: std::ops::Range<u64> = 100_000_000..100_000_000_000;
+const SURELY_SECONDS: std::ops::Range<u64> = sierradb_protocol::limits::TIMESTAMPS_LIKE_SECONDS;
 
 /// A number that begins with a year in this range may be a date without separators, such as `20241018`.
 const LIKELY_YEARS: std::ops::RangeInclusive<u16> = 1970..=2099;

@@ -178,7 +178,7 @@ pub const METRICS: &[Metric] = &[
         one(it.sum(|bucket| bucket.syncs))
     }),
     gauge("sierradb_events", "Events stored on this server.", |it| one(it.stats.events())),
-    gauge("sierradb_log_bytes", "Size of the bucket logs.", |it| {
+    gauge("sierradb_log_bytes", "Size of the bucket logs before compression and compaction. Subtract sierradb_compaction_saved_bytes for their size on disk.", |it| {
         one(it.sum(|bucket| bucket.log_bytes))
     }),
     gauge("sierradb_order_clock_ahead_seconds", "Whole seconds by which append times are ahead of the wall clock.", |it| {
@@ -265,6 +265,14 @@ pub const METRICS: &[Metric] = &[
         it.groups.iter().map(|it| labelled(&it.group, it.parked)).collect()
     })
     .by(&["group"]),
+    gauge("sierradb_group_oldest_waiting_seconds", "Time for which the oldest matching event outside parked streams has waited for a consumer group beyond its DELAY, in the buckets that this node leads.", |it| {
+        it.groups.iter().map(|it| labelled(&it.group, it.waited)).collect()
+    })
+    .by(&["group"]),
+    gauge("sierradb_group_paused", "1 if a consumer group is paused.", |it| {
+        it.groups.iter().map(|it| labelled(&it.group, u64::from(it.is_paused))).collect()
+    })
+    .by(&["group"]),
     gauge("sierradb_node_up", "1 if the node in the label is reachable and not refused, otherwise 0.", |it| {
         it.nodes.iter().map(|node| labelled(index(node.node), u64::from(node.is_up))).collect()
     })
@@ -293,7 +301,8 @@ impl Snapshot {
             (store.local().stats(), store.local().index_stats(), store.local().scrub_stats());
         let (streams, removals) =
             (store.local().stream_cache_stats(), store.local().removal_stats());
-        let (groups, rules) = (groups::backlogs(&server.groups), report::lags(&server.removals));
+        let (groups, rules) =
+            (groups::backlogs(&server.groups).await, report::lags(&server.removals));
         Self {
             server,
             usage,

@@ -67,7 +67,7 @@ impl Request {
                 }))
             }
             EGroup::Create(create) => {
-                Box::pin(service.create(create)).await?;
+                Box::pin(service.create(create, |it| self.permit(it))).await?;
                 mistakes::check_group(&create.group, &create.filter);
                 Ok(Reply::OK)
             }
@@ -111,14 +111,24 @@ impl Request {
             EGroup::Update(update) => {
                 Box::pin(route.service.update(route.group, update)).await.map(|()| Reply::OK)
             }
+            EGroup::Seek(seek) if seek.is_dry_run => {
+                let preview = Box::pin(route.preview(seek)).await?;
+                Ok(self.encoded(|sink| preview.write_to(sink)))
+            }
             EGroup::Seek(seek) => {
                 Box::pin(route.service.seek(route, seek)).await?;
-                seek.filter.iter().for_each(|filter| mistakes::check_group(&seek.group, filter));
+                if let Some(filter) = &seek.filter {
+                    mistakes::check_new_filter(&seek.group, &route.group.create.filter, filter);
+                }
                 Ok(Reply::OK)
             }
             EGroup::Retry { stream, .. } => {
                 let partition = stream.as_ref().map(|it| it.partition);
-                let count = Box::pin(route.retry(partition, &self.command)).await?;
+                let count = Box::pin(route.count(partition, &self.command)).await?;
+                Ok(self.encoded(|sink| sink.integer(count)))
+            }
+            EGroup::Skip { partition, .. } => {
+                let count = Box::pin(route.count(Some(*partition), &self.command)).await?;
                 Ok(self.encoded(|sink| sink.integer(count)))
             }
             EGroup::Wait { partition, sequence, timeout_ms, .. } => {

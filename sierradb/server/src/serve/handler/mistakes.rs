@@ -17,6 +17,7 @@ use crate::base::prose;
 #[derive(Debug, Default)]
 pub(crate) struct Mistakes {
     wildcard: Reported,
+    seconds: Reported,
     tag_as_stream: Reported,
     filter_as_stream: Reported,
 }
@@ -37,12 +38,41 @@ impl Reported {
     }
 }
 
-/// Logs a warning if a new consumer group's filter contains `*`, which is matched literally.
+/// Logs a warning if a new consumer group's filter contains `*`, which is matched literally, or a time in seconds.
 pub(super) fn check_group(group: &GroupName, filter: &Filter) {
+    if let Some(problem) = prose::time_in_seconds("SINCE", filter.since_ms) {
+        tracing::warn!(target: "sierradb_server::handler::mistakes", group = group.as_str(), "{problem}");
+    }
     let mut values = filter.alternatives.iter().flat_map(values_of);
     if let Some((option, value)) = values.find(|(_, value)| prose::has_wildcard(value)) {
         let (group, value) = (group.as_str(), Quoted::new(value));
         tracing::warn!(target: "sierradb_server::handler::mistakes", group, ?value, "{}", prose::no_wildcards(option));
+    }
+}
+
+/// Like [`check_group`], but also warns if a `SEEK` has removed all names, prefixes and tags without saying `ALL`.
+pub(super) fn check_new_filter(group: &GroupName, old: &Filter, new: &Filter) {
+    check_group(group, new);
+    if !old.alternatives.is_empty() && new.alternatives.is_empty() && *new != Filter::default() {
+        tracing::warn!(
+            target: "sierradb_server::handler::mistakes",
+            group = group.as_str(),
+            "SINCE or NOPAYLOAD has replaced the whole filter, so the group now gets the events of all streams; if you did not mean that, repeat EGROUP SEEK with its NAME, PREFIX and TAG, and use FROM TIME to start at a time"
+        );
+    }
+}
+
+/// Logs a warning if the timestamp of `option` was probably given in seconds.
+pub(super) fn check_time(caller: &Caller<'_>, option: &str, time_ms: Option<u64>) {
+    if let Some(problem) = prose::time_in_seconds(option, time_ms)
+        && caller.shared.mistakes.seconds.is_due(caller.now)
+    {
+        tracing::warn!(
+            target: "sierradb_server::handler::mistakes",
+            client = caller.client.id,
+            user = user_of(caller),
+            "{problem}"
+        );
     }
 }
 

@@ -91,6 +91,7 @@ pub(super) fn streams(caller: &Caller<'_>, command: EStreams) -> Work {
 /// exhausted.
 pub(super) fn hold(caller: &Caller<'_>, filter: &Filter) -> Result<HeldSearch, Refusal> {
     mistakes::check_selectors(caller, filter.alternatives.iter());
+    mistakes::check_time(caller, "SINCE", filter.since_ms);
     caller.shared.filters.hold(filter)
 }
 

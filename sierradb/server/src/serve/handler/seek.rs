@@ -29,12 +29,14 @@ const NANOS_PER_MILLI: u64 = 1_000_000;
 
 /// Starts an `ESEEK`.
 pub(crate) fn version(caller: &Caller<'_>, partition: PartitionId, command: ESeek) -> Work {
+    super::mistakes::check_time(caller, "TIME", Some(command.timestamp_ms));
     let searched = (partition, Subject::Stream(command.stream_id.detached()));
     seek(caller, searched, command.timestamp_ms, None)
 }
 
 /// Starts an `EPSEEK`.
 pub(crate) fn sequence(caller: &Caller<'_>, partition: PartitionId, command: EPSeek) -> Work {
+    super::mistakes::check_time(caller, "TIME", Some(command.timestamp_ms));
     let Some(user) = &caller.state.user else { return Work::Done(Refusal::NotLoggedIn.into()) };
     let reads_all = user.prefixes(Access::Read).any(<[u8]>::is_empty)
         || mutant!(caller.shared.io, seek_sees_all_streams);

@@ -1,14 +1,37 @@
 //! Compares the arguments of two `EGROUP CREATE` requests, and estimates the memory that a request's arguments use.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
+use std::hash::Hash;
 
 use bytes::Bytes;
 use sierradb_protocol::command::{EPSub, GroupCreate, PushKind};
 use sierradb_protocol::{NoSuchPartition, PartitionId, PartitionSet, Selector};
+use xxhash_rust::xxh3::Xxh3;
 
 use super::definitions::Definition;
 use crate::base::filters::filter_bytes;
 use crate::base::limits::FILTER_VALUE_OVERHEAD_BYTES;
+
+/// The number of replaced filters that a group remembers besides its first one. `CREATE` fails with an older one.
+const FILTERS_REMEMBERED: usize = 64;
+
+/// What `UPDATE` and `SEEK` have changed in a group. Every node derives it from the notes, so it is not stored.
+#[derive(Clone, Default)]
+pub(super) struct Changes {
+    options: BTreeSet<&'static str>,
+    /// The hashes of the replaced filters, newest first.
+    filters: VecDeque<u128>,
+}
+
+impl Changes {
+    pub(super) fn record(&mut self, old: &GroupCreate, new: &GroupCreate, partition_count: u16) {
+        self.options.extend(differences(old, new, partition_count));
+        if old.filter != new.filter {
+            self.filters.push_front(filter_hash(old));
+            self.filters.truncate(FILTERS_REMEMBERED);
+        }
+    }
+}
 
 /// Returns each partition's start sequence according to `FROM`. `None` stands for `LATEST`.
 pub(super) fn starts(
@@ -19,18 +42,21 @@ pub(super) fn starts(
     EPSub { partitions, from, window: None, push: PushKind::default() }.starts(partition_count)
 }
 
-/// Returns the options of `create` that have neither the first nor the current value of `group`. Applications send
-/// `EGROUP CREATE` at every start, and an operator's change must not make that fail.
+/// Returns the options in which `create` contradicts `group`. Applications send `EGROUP CREATE` at every start, and an
+/// operator's change must not make that fail. So a changed option may have any value, and the filter any earlier one.
 pub(super) fn conflicts(
     group: &Definition,
     create: &GroupCreate,
     partition_count: u16,
 ) -> Vec<&'static str> {
-    let (first, current) = (group.original(), &group.settings().applied_to(group.create.clone()));
+    let (first, current) = (group.original(), &group.current());
+    let changes = group.changes();
     let with_first = differences(first, create, partition_count);
     let mut options = differences(current, create, partition_count);
-    options.retain(|it| with_first.contains(it));
-    if !filter_differences(first, create).is_empty() {
+    options.retain(|it| with_first.contains(it) && !changes.options.contains(it));
+    if !filter_differences(first, create).is_empty()
+        && !changes.filters.contains(&filter_hash(create))
+    {
         options.extend(filter_differences(current, create));
     }
     options
@@ -38,7 +64,11 @@ pub(super) fn conflicts(
 
 fn differences(one: &GroupCreate, other: &GroupCreate, partition_count: u16) -> Vec<&'static str> {
     differing([
-        ("FROM", starts(one, partition_count) != starts(other, partition_count)),
+        (
+            "FROM",
+            one.start != other.start
+                || starts(one, partition_count) != starts(other, partition_count),
+        ),
         ("LEASE", one.lease_ms != other.lease_ms),
         ("TRIES", one.tries != other.tries),
         ("DELAY", one.delay_ms != other.delay_ms),
@@ -61,6 +91,12 @@ fn filter_differences(one: &GroupCreate, other: &GroupCreate) -> Vec<&'static st
         ("SINCE", one.filter.since_ms != other.filter.since_ms),
         ("NOPAYLOAD", one.filter.omits_payload != other.filter.omits_payload),
     ])
+}
+
+fn filter_hash(create: &GroupCreate) -> u128 {
+    let mut hasher = Xxh3::new();
+    (alternatives(create), create.filter.since_ms, create.filter.omits_payload).hash(&mut hasher);
+    hasher.digest128()
 }
 
 fn differing(options: impl IntoIterator<Item = (&'static str, bool)>) -> Vec<&'static str> {

@@ -3,9 +3,8 @@
 use bytes::Bytes;
 use sierradb::note::{self, NoteStream};
 use sierradb::{AppendError, Arrival, ExpectedVersion, Feature};
-use sierradb_io::mutant;
-use sierradb_protocol::command::{FollowFrom, GroupCreate, GroupSeek, GroupUpdate};
-use sierradb_protocol::{GroupName, PartitionId, Refusal};
+use sierradb_protocol::command::{GroupCreate, GroupSeek, GroupUpdate};
+use sierradb_protocol::{GroupName, Refusal};
 
 use super::definitions::{CREATED, Created, DELETED, Definition, Known, UPDATED, Updated};
 use super::{Groups, Route, announce, arguments};
@@ -19,12 +18,30 @@ use crate::base::limits::{
 type Decision = Result<Option<(&'static str, Bytes)>, Refusal>;
 
 impl Groups {
-    /// Creates a group, unless it exists with the same arguments.
-    pub(crate) async fn create(&self, create: &GroupCreate) -> Result<(), Refusal> {
-        let mut starts = Vec::new();
-        for (partition, start) in arguments::starts(create, self.database.partition_count())? {
-            starts.push(self.resolve(partition, start).await?);
+    /// Creates a group, unless it exists with the same arguments. Only a user who passes the permission check `permit`
+    /// learns how an existing group differs.
+    pub(crate) async fn create(
+        &self,
+        create: &GroupCreate,
+        permit: impl Fn(&Definition) -> Result<(), Refusal>,
+    ) -> Result<(), Refusal> {
+        let compare = |group: &Definition| {
+            let options = arguments::conflicts(group, create, self.database.partition_count());
+            if options.is_empty() {
+                return Ok(());
+            }
+            permit(group)?;
+            Err(Refusal::GroupDiffers { group: create.group.clone(), options })
+        };
+        // Applications repeat this request at every start. By then, the start of their group may be gone or unreachable.
+        if self.database.has_feature(Feature::Groups) {
+            self.definitions.refresh(self).await?;
+            if let Some(group) = self.definitions.named(&create.group) {
+                arguments::starts(create, self.database.partition_count())?;
+                return compare(&group);
+            }
         }
+        let starts = self.starts(create).await?;
         let has_settings = create.delay_ms > 0 || create.revisit_ms.is_some() || create.lanes > 1;
         let payload = encode(&Created::new(self, create, starts))?;
         let decide = |known: &Known| {
@@ -32,11 +49,7 @@ impl Groups {
                 self.check_limits(known, create, None)?;
                 return Ok(Some((CREATED, payload.clone())));
             };
-            let options = arguments::conflicts(group, create, self.database.partition_count());
-            match options.is_empty() {
-                true => Ok(None),
-                false => Err(Refusal::GroupDiffers { group: create.group.clone(), options }),
-            }
+            compare(group).map(|()| None)
         };
         self.database.enable(Feature::Groups).await?;
         self.change(has_settings.then_some(Feature::GroupSettings), decide).await.map(drop)
@@ -77,25 +90,7 @@ impl Groups {
 
     /// Replaces the group of `route` with one of the same name and settings, which has a new id and no progress.
     pub(crate) async fn seek(&self, route: Route<'_>, seek: &GroupSeek) -> Result<(), Refusal> {
-        let (group, mut create) = (route.group, route.group.create.clone());
-        create.from = seek.from.clone().unwrap_or(create.from);
-        create.filter = seek.filter.clone().unwrap_or(create.filter);
-        create.lanes = seek.lanes.unwrap_or(create.lanes);
-        let keeps_unlisted =
-            matches!(seek.from, None | Some(FollowFrom::Map { default: None, .. }));
-        let rows = if keeps_unlisted { route.info().await?.partitions } else { Vec::new() };
-        let mut starts = Vec::new();
-        for (partition, start) in arguments::starts(&create, self.database.partition_count())? {
-            let kept = rows
-                .get(usize::from(partition.get()))
-                .filter(|_| seek.from.is_none() || start.is_none());
-            starts.push(match kept {
-                // A stream that is parked later has its waiting events at or after this position.
-                Some(row) if row.parked == 0 || mutant!(self.io, seek_passes_parked) => row.next,
-                Some(_) => return Err(Refusal::SeekPastParked { partition }),
-                None => self.resolve(partition, start).await?,
-            });
-        }
+        let (group, (create, starts)) = (route.group, self.plan_seek(route, seek).await?);
         let decide = |known: &Known| {
             known.require(group)?;
             self.check_limits(known, &create, Some(group))?;
@@ -108,20 +103,8 @@ impl Groups {
         Ok(())
     }
 
-    /// Checks a start sequence. `None` stands for the end of the partition.
-    async fn resolve(&self, partition: PartitionId, start: Option<u64>) -> Result<u64, Refusal> {
-        let end = match start {
-            Some(0) => 0,
-            _ => self.database.next_sequence(partition).await.map_err(errors::of_read)?,
-        };
-        match start.unwrap_or(end) {
-            from if from > end => Err(Refusal::BeyondEnd { partition, from }),
-            from => Ok(from),
-        }
-    }
-
     /// Checks that there is room for the group `create`, which may take the place of `replaced`.
-    fn check_limits(
+    pub(super) fn check_limits(
         &self,
         known: &Known,
         create: &GroupCreate,

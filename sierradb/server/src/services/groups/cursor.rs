@@ -2,11 +2,12 @@
 //!
 //! Events reach a worker on two kinds of *track*, each with its own position. The main track moves through all events
 //! of the lane, but skips the events of parked streams. Each parked stream has its own track, which delivers those
-//! skipped events after `EGROUP RETRY`, until it has caught up with the main track.
+//! skipped events after `EGROUP RETRY`, until it has caught up with the main track. `turns` chooses among the tracks.
 
 mod recompute;
 #[cfg(test)]
 mod tests;
+mod turns;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU32;
@@ -15,7 +16,8 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use sierradb_io::Mono;
 
-use crate::base::limits::PARKED_MAX;
+use self::turns::{Backoff, Turns};
+use super::message::WaitingEvent;
 
 /// A group's position in a partition or in one parked stream, with the delivery failures at that position.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -64,7 +66,7 @@ impl Position {
 
     fn fail(&mut self, batch: &Batch) {
         if batch.end <= self.next {
-            return; // `RETRY … FROM` has skipped the batch
+            return; // an operator has skipped the batch
         }
         self.failures = self.failures.saturating_add(1);
         self.failed_end = self.failed_end.max(batch.end);
@@ -93,9 +95,20 @@ pub(super) struct Park {
     /// once an event is done, so a poison event leaves nothing to save.
     #[serde(skip)]
     pub(super) is_revisited: bool,
+    #[serde(skip)]
+    pub(super) backoff: Backoff,
 }
 
 impl Park {
+    /// Drops the waiting events up to and including the one with this version and sequence.
+    pub(super) fn skip(&mut self, version: u64, sequence: u64) {
+        if sequence >= self.position.next {
+            self.backoff = Backoff::default();
+        }
+        self.version = self.version.max(version + 1);
+        self.position.advance(sequence + 1);
+    }
+
     /// Starts a retry on request, which gets all of the group's `TRIES`.
     pub(super) fn retry(&mut self) {
         (self.is_retrying, self.is_revisited) = (true, false);
@@ -127,6 +140,9 @@ pub(super) struct Lease {
     /// The group's `LEASE` when the delivery began. It also applies to renewals.
     #[serde(default)]
     pub(super) duration_ms: u64,
+    /// The sequence after the last event of the batch that `EGROUP SKIP` has skipped, or 0.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(super) skipped_end: u64,
     /// When the lease began, in nanoseconds of the leader's monotonic clock.
     #[serde(skip)]
     began: u64,
@@ -153,6 +169,7 @@ impl Lease {
             consumer: consumer.to_owned(),
             batch,
             duration_ms,
+            skipped_end: 0,
             began: now.0,
             first_began,
         }
@@ -191,21 +208,26 @@ pub(super) struct Cursor {
     /// Whether a batch is being read from the log.
     #[serde(skip)]
     pub(super) is_busy: bool,
-    /// The end of the backoff after `EGROUP FAIL` or a failed log read. No batch is built before this time.
+    /// The wait of the main track.
     #[serde(skip)]
-    pub(super) not_before: Option<Mono>,
-    /// The reason for the last backoff, until a batch is completely acknowledged.
+    pub(super) backoff: Backoff,
+    /// Counts the unparked streams. Each can have events after the main position that did not count as waiting before.
     #[serde(skip)]
-    pub(super) last_error: Option<String>,
+    pub(super) unparked: u64,
+    /// No event waits on the main track before this sequence, as far as a search has shown.
+    #[serde(skip)]
+    pub(super) searched: u64,
+    /// The first waiting event of the main track at the time of the last search.
+    #[serde(skip)]
+    pub(super) oldest: Option<Box<WaitingEvent>>,
     /// If `DELAY` holds back the main track: the append time of its next event.
     #[serde(skip)]
     pub(super) delayed_ns: Option<u64>,
     /// Since when the parked streams have waited for the next round of `REVISIT`.
     #[serde(skip)]
     rests_since: Option<Mono>,
-    /// After a revisit has failed, the main track goes first up to this sequence, or up to the end of the log.
     #[serde(skip)]
-    main_first_until: u64,
+    turns: Turns,
     /// The number of events worth reading, if `DELAY` has recently cut a batch short.
     #[serde(skip)]
     pub(super) due_estimate: Option<usize>,
@@ -224,10 +246,39 @@ impl Cursor {
         }
     }
 
+    /// Like [`Self::track`], but returns the wait of the track.
+    pub(super) fn backoff_of(&mut self, stream: Option<&str>) -> &mut Backoff {
+        match stream.and_then(|it| self.parks.get_mut(it)) {
+            Some(park) => &mut park.backoff,
+            None => &mut self.backoff,
+        }
+    }
+
+    /// Returns the waits of all tracks, beginning with the main track.
+    pub(super) fn backoffs(&self) -> impl Iterator<Item = &Backoff> {
+        [&self.backoff].into_iter().chain(self.parks.values().map(|it| &it.backoff))
+    }
+
+    /// Makes a track wait because its events cannot be read. That ends a revisit, so that the next round can begin.
+    pub(super) fn fail_to_read(&mut self, stream: Option<&str>, until: Mono, reason: String) {
+        *self.backoff_of(stream) = Backoff { until: Some(until), reason: Some(reason) };
+        if let Some(park) = stream.and_then(|it| self.parks.get_mut(it)) {
+            park.is_revisited = false;
+            self.turns.let_main_catch_up();
+        }
+    }
+
     /// If the current lease has expired, removes it and records a failed delivery.
     pub(super) fn expire(&mut self, now: Mono) {
         if let Some(expired) = self.lease.take_if(|it| it.deadline() <= now) {
-            self.fail(&expired.batch);
+            self.time_out(&expired.batch);
+        }
+    }
+
+    fn time_out(&mut self, batch: &Batch) {
+        self.fail(batch);
+        if batch.retry.is_some() {
+            self.turns.let_main_catch_up();
         }
     }
 
@@ -242,12 +293,12 @@ impl Cursor {
     }
 
     /// Returns the reason for parking the stream of the next event on the track of `batch`, if that is due: the event has
-    /// used up its `tries`, has failed in a batch of its own, and parking would not exceed `PARKED_MAX`.
+    /// used up its `tries`, has failed in a batch of its own, and the lane has room.
     pub(super) fn gives_up(&mut self, batch: &Batch, tries: Option<NonZeroU32>) -> Option<String> {
-        let Position { failures, has_failed_alone, .. } = *self.track(batch.stream());
+        let Position { next, failures, has_failed_alone, .. } = *self.track(batch.stream());
         let is_due = has_failed_alone
             && (self.is_revisit(batch) || tries.is_some_and(|it| failures >= it.get()))
-            && (batch.retry.is_some() || self.parks.len() < PARKED_MAX);
+            && (batch.retry.is_some() || self.ask_for_room(next.max(batch.first.unwrap_or(0))));
         is_due.then(|| match batch.stream().and_then(|it| self.parks.get(it)) {
             Some(park) if !park.is_retrying && batch.first == Some(park.position.next) => {
                 park.reason.clone()
@@ -288,27 +339,34 @@ impl Cursor {
     /// `None` instead. Otherwise a worker that crashes on an event and restarts at once would renew its lease forever.
     pub(super) fn take_back(&mut self, now: Mono) -> Option<Lease> {
         let taken = self.lease.take()?;
+        if taken.batch.end <= taken.skipped_end {
+            return None;
+        }
         if now < Mono(taken.first_began) + Duration::from_millis(taken.duration_ms) {
             return Some(taken);
         }
-        self.fail(&taken.batch);
+        self.time_out(&taken.batch);
         None
     }
 
-    /// Returns a parked stream whose retry can proceed.
-    pub(super) fn retrying(&self) -> Option<(&String, &Park)> {
-        // `RETRY … FROM` can move a stream's position ahead of the main position. Its retry then waits until the main
-        // position has caught up, so that the skipped events are not delivered.
-        self.parks.iter().find(|(_, it)| {
-            (it.is_retrying || it.is_revisited) && it.position.next <= self.position.next
-        })
-    }
-
-    /// Returns the parked stream whose turn it is, or `None` for the main track, which has events to deliver before `end`.
-    pub(super) fn next_track(&mut self, end: u64) -> Option<String> {
-        self.main_first_until = self.main_first_until.min(end);
-        let (stream, park) = self.retrying()?;
-        (!park.is_revisited || self.main_first_until <= self.position.next).then(|| stream.clone())
+    /// Marks the next event of a track as done. A delivery of it stays valid, because its worker may still be running.
+    /// Returns false if the event lies beyond that delivery.
+    pub(super) fn skip(&mut self, stream: &str, version: u64, sequence: u64) -> bool {
+        let track = Some(stream).filter(|it| self.parks.contains_key(*it));
+        if let Some(lease) = self.lease.as_mut().filter(|it| it.batch.stream() == track) {
+            if sequence >= lease.batch.end {
+                return false;
+            }
+            lease.skipped_end = sequence + 1;
+        }
+        if let Some(park) = self.park_mut(stream) {
+            park.skip(version, sequence);
+            park.retry();
+        } else {
+            self.position.advance(sequence + 1);
+            self.backoff = Backoff::default();
+        }
+        true
     }
 
     /// Marks the events of `batch` before `next` as done.
@@ -346,10 +404,11 @@ impl Cursor {
             reason,
             is_retrying: false,
             is_revisited: false,
+            backoff: Backoff::default(),
         };
         let revisited = self.parks.get(stream).filter(|it| it.is_revisited);
         if revisited.is_some() {
-            self.main_first_until = u64::MAX;
+            self.turns.let_main_catch_up();
         }
         if revisited.is_none_or(|it| {
             it.is_retrying || it.position.next != sequence || it.reason != park.reason
@@ -368,6 +427,12 @@ impl Cursor {
 
     /// Unparks a stream, so that its later events are delivered normally.
     pub(super) fn unpark(&mut self, stream: &str) {
+        // An event of this stream can now precede the one that has failed, and must not be parked in its place.
+        if self.position.has_failed_alone && self.turns.last_main > Some(self.position.next) {
+            self.position =
+                Position { failures: 1, has_failed_alone: false, alone_end: 0, ..self.position };
+        }
+        (self.unparked, self.searched, self.turns.needs_room) = (self.unparked + 1, 0, None);
         self.parks.remove(stream);
         self.changed.insert(stream.to_owned());
     }

@@ -11,11 +11,12 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use sierradb::note::NoteStream;
 use sierradb::{EventRecord, Feature, ReadRange, Search};
-use sierradb_protocol::command::{AnyCommand, EGroup, GroupCreate, GroupRead};
-use sierradb_protocol::{GroupName, PartitionId, Refusal};
+use sierradb_protocol::command::{AnyCommand, EGroup, GroupCreate, GroupRead, GroupStart};
+use sierradb_protocol::{GroupName, PartitionId, Position, Refusal};
 use tokio::sync::Notify;
 use uuid::Uuid;
 
+use super::arguments::Changes;
 use super::settings::Settings;
 use super::{Groups, arguments};
 use crate::base::errors;
@@ -33,11 +34,14 @@ pub(crate) struct Definition {
     pub(crate) id: Uuid,
     /// The stream version of the internal log record that created the group.
     pub(super) version: u64,
+    /// The time of `CREATE` or the last `SEEK`. No event has waited for the group for longer.
+    pub(super) created_ms: u64,
     /// The arguments as of `CREATE` or the last `SEEK`. [`Self::settings`] has the values after later updates.
     pub(crate) create: GroupCreate,
     /// After a `SEEK`: the arguments of the `CREATE`.
     original: Option<GroupCreate>,
     settings: Mutex<Settings>,
+    changes: Mutex<Changes>,
     pub(super) search: Search,
     /// The bytes that this group is charged against the limit `GROUP_FILTERS_MAX_BYTES`.
     pub(super) size_bytes: usize,
@@ -53,6 +57,12 @@ pub(super) struct Created {
     /// The arguments of the `EGROUP CREATE` request. They are stored in command syntax, which every release must parse
     /// anyway.
     request: Vec<String>,
+    /// The value of `FROM TIME`. `request` has `FROM LATEST` in its place, which 0.7.0 can parse.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    from_time: Option<u64>,
+    /// The value of `FROM AFTER`, for the same reason.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    from_after: Option<String>,
     /// The sequence at which the group starts in each partition.
     starts: Vec<u64>,
     database_id: Uuid,
@@ -73,7 +83,20 @@ pub(super) struct Updated {
 impl Created {
     pub(super) fn new(service: &Groups, create: &GroupCreate, starts: Vec<u64>) -> Self {
         let (request, database_id) = (encode_request(create), service.database.identity());
-        Self { request, starts, database_id, original: None, is_paused: false }
+        let (from_time, from_after) = match create.start {
+            Some(GroupStart::Time(ms)) => (Some(ms), None),
+            Some(GroupStart::After(position)) => (None, Some(position.to_string())),
+            _ => (None, None),
+        };
+        Self {
+            request,
+            from_time,
+            from_after,
+            starts,
+            database_id,
+            original: None,
+            is_paused: false,
+        }
     }
 
     /// Adds what a `SEEK` keeps of `group`, apart from its arguments.
@@ -85,17 +108,21 @@ impl Created {
 
 impl Definition {
     fn decode(note: &EventRecord) -> Option<Self> {
-        let Created { request, starts, database_id, original, is_paused } =
+        let Created { request, from_time, from_after, starts, database_id, original, is_paused } =
             serde_json::from_slice(&note.payload).ok()?;
-        let (create, original) = (decode_request(request)?, original.and_then(decode_request));
+        let (mut create, original) = (decode_request(request)?, original.and_then(decode_request));
+        let after = from_after.and_then(|it| Position::from_word(it.as_bytes()));
+        create.start = from_time.map(GroupStart::Time).or(after.map(GroupStart::After));
         let sizes =
             original.iter().chain([&create]).map(|it| arguments::size_bytes(it, starts.len()));
         Some(Self {
             id: note.event_id,
             version: note.stream_version,
+            created_ms: note.timestamp_ns / 1_000_000,
             size_bytes: sizes.sum(),
             search: Search::new(create.filter.clone()),
             settings: Mutex::new(Settings::new(&create, is_paused)),
+            changes: Mutex::default(),
             create,
             original,
             starts,
@@ -106,6 +133,15 @@ impl Definition {
 
     pub(super) fn settings(&self) -> Settings {
         *self.settings.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns the arguments with the current settings.
+    pub(super) fn current(&self) -> GroupCreate {
+        self.settings().applied_to(self.create.clone())
+    }
+
+    pub(super) fn changes(&self) -> MutexGuard<'_, Changes> {
+        self.changes.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns the arguments that first created the group.
@@ -161,7 +197,7 @@ pub(super) struct Known {
 }
 
 impl Known {
-    fn apply(&mut self, note: &EventRecord) {
+    fn apply(&mut self, note: &EventRecord, partition_count: u16) {
         if note.stream_version != self.len {
             return; // another refresh was faster
         }
@@ -170,6 +206,11 @@ impl Known {
         if is_named(CREATED)
             && let Some(group) = Definition::decode(note).map(Arc::new)
         {
+            if let Some(old) = group.original.as_ref().and(self.by_name.get(&group.create.group)) {
+                let mut changes = old.changes().clone();
+                changes.record(&old.current(), &group.create, partition_count);
+                *group.changes() = changes;
+            }
             self.remove(&group.create.group); // `SEEK` replaces it, or its deletion was lost
             self.by_id.insert(group.id, Arc::clone(&group));
             self.by_name.insert(group.create.group.clone(), group);
@@ -177,6 +218,8 @@ impl Known {
             && let Ok(Updated { id, settings }) = serde_json::from_slice(&note.payload)
             && let Some(group) = self.by_id.get(&id)
         {
+            let old = group.current();
+            group.changes().record(&old, &settings.applied_to(old.clone()), partition_count);
             *group.settings.lock().unwrap_or_else(PoisonError::into_inner) = settings;
             group.changed.notify_waiters();
         } else if is_named(DELETED)
@@ -238,7 +281,10 @@ impl Definitions {
             let range = ReadRange::from(self.known().len, NOTES_PER_READ);
             let notes = service.database.read_notes((0, NoteStream::Groups), range).await?;
             let mut known = self.known();
-            notes.events.iter().for_each(|note| known.apply(note));
+            notes
+                .events
+                .iter()
+                .for_each(|note| known.apply(note, service.database.partition_count()));
             has_more = notes.has_more;
         }
         Ok(())
@@ -257,7 +303,7 @@ impl Definitions {
         self.named(name).ok_or_else(|| Refusal::NoSuchGroup { group: name.clone() })
     }
 
-    fn named(&self, name: &GroupName) -> Option<Arc<Definition>> {
+    pub(super) fn named(&self, name: &GroupName) -> Option<Arc<Definition>> {
         self.known().by_name.get(name).cloned()
     }
 
@@ -289,7 +335,9 @@ impl Definitions {
 }
 
 fn encode_request(create: &GroupCreate) -> Vec<String> {
-    let request = AnyCommand::from(EGroup::Create(create.clone())).to_args();
+    let mut create = create.clone();
+    create.start = None;
+    let request = AnyCommand::from(EGroup::Create(create)).to_args();
     request.iter().map(|word| String::from_utf8_lossy(word).into_owned()).collect()
 }
 

@@ -1,14 +1,14 @@
 //! Builds a consumer group's next batch from one bucket, and leases the batch to a consumer.
 //!
-//! No lock is held while events are read. Instead, the lane's cursor is marked as busy, and only `EGROUP RETRY` and
-//! `REVISIT` can change that cursor until the read ends.
+//! No lock is held while events are read. Instead, the lane's cursor is marked as busy, and only `EGROUP RETRY`,
+//! `SKIP` and `REVISIT` can change that cursor until the read ends.
 
 use bytes::{Bytes, BytesMut};
 use sierradb::{EventRecord, EventRef, EventVisitor, Matches, ReadError, ReadRange, Search};
 use sierradb_io::{Mono, mutant, site};
 use sierradb_net::{Dialect, Encoder};
 use sierradb_protocol::command::GroupRead;
-use sierradb_protocol::limits::{EVENT_OVERHEAD_BYTES, SCAN_COUNT_DEFAULT};
+use sierradb_protocol::limits::{EVENT_OVERHEAD_BYTES, GROUP_TRIES_WARNED, SCAN_COUNT_DEFAULT};
 use sierradb_protocol::reply::{GroupBatchView, write_positioned};
 use sierradb_protocol::{Delivery, PartitionId, Sink, StreamId};
 
@@ -17,7 +17,7 @@ use super::cursor::{Batch, Cursor, Lease, Position};
 use super::definitions::Definition;
 use super::lead::{Lead, no_cursor};
 use super::message::{Fault, Outcome};
-use super::offer::{delay_left, due_ns, has_work, is_free};
+use super::offer::{due_ns, has_work, is_free, is_main_waiting};
 use super::state::GroupState;
 use crate::base::errors;
 use crate::base::event::view;
@@ -124,7 +124,7 @@ fn plan<'a>(
     let mut in_turn = all().skip(state.turn).chain(all().take(state.turn));
     let (nth, (partition, _)) = all().find(|(_, (_, cursor))| is_own(cursor)).or_else(|| {
         in_turn.find(|(_, (it, cursor))| {
-            is_free(cursor, now) && has_work(service, group, cursor, feed.watermark(*it))
+            is_free(cursor) && has_work(service, group, cursor, now, feed.watermark(*it))
         })
     })?;
     drop(in_turn);
@@ -133,8 +133,8 @@ fn plan<'a>(
     let repeats = cursor.take_back(now);
     let stream = match &repeats {
         Some(lease) => lease.batch.stream().map(str::to_owned),
-        None if delay_left(service, group, cursor).is_some() => cursor.next_track(0),
-        None => cursor.next_track(feed.watermark(partition)),
+        None if is_main_waiting(service, group, cursor, now) => cursor.next_track(now, 0),
+        None => cursor.next_track(now, feed.watermark(partition)),
     };
     // A revisit begins with one event, so that its first failure is conclusive.
     let is_probe =
@@ -241,13 +241,12 @@ impl Plan<'_> {
         }
     }
 
-    /// Pauses the lane after a failed read, so that the group's other partitions can still be served.
+    /// Pauses the track after a failed read, so that the group's other tracks and partitions can still be served.
     fn back_off(&self, error: ReadError) -> Fault {
         let refusal = errors::of_read(error);
-        self.with_cursor(|cursor| {
-            cursor.not_before = Some(self.service.io.clock().now() + GROUP_TICK);
-            cursor.last_error = Some(refusal.to_string());
-        });
+        let stream = self.retry.as_ref().map(|(stream, _)| stream.as_str());
+        let until = self.service.io.clock().now() + GROUP_TICK;
+        self.with_cursor(|cursor| cursor.fail_to_read(stream, until, refusal.to_string()));
         refusal.into()
     }
 
@@ -263,7 +262,7 @@ impl Plan<'_> {
         let (group_state, now) = lead.group_in(&mut state, service, group)?;
         let is_claimed = group_state.is_claimed(epoch, settings.lease_ms);
         let cursor = group_state.cursors.get_mut(self.nth).ok_or_else(no_cursor)?;
-        // Discard the batch if, during the read, the group was paused or `RETRY … FROM` changed the position.
+        // Discard the batch if, during the read, the group was paused or a skip changed the position.
         if settings.is_paused || *cursor.track(found.batch.stream()) != self.position {
             return Ok(Leasing::Passed);
         }
@@ -305,6 +304,8 @@ impl Plan<'_> {
                 settings.lease_ms,
                 self.repeats.as_ref(),
             ));
+            cursor.end_turn(&found.batch, found.is_complete);
+            self.warn_of_failures(cursor, first);
             group_state.was_active = true;
             state.progress.counter = counter;
             return Ok(Leasing::Done(number));
@@ -315,14 +316,40 @@ impl Plan<'_> {
         Ok(Leasing::Passed)
     }
 
+    /// Logs an event that keeps failing, and again whenever its failures have grown tenfold. The reason of a failure can
+    /// quote personal data, so it is not logged.
+    fn warn_of_failures(&self, cursor: &Cursor, event: &EventRecord) {
+        let tries = self.position.failures;
+        let mut steps = std::iter::successors(Some(GROUP_TRIES_WARNED), |it| it.checked_mul(10));
+        if self.repeats.is_some() || !steps.any(|it| it == tries) {
+            return;
+        }
+        let effect = match (&self.retry, cursor.lacks_room()) {
+            (Some(_), _) => "its parked stream",
+            (None, false) => "its partition",
+            (None, true) => "its partition, which has no room for another parked stream",
+        };
+        tracing::warn!(
+            target: "sierradb_server::groups::deliver",
+            group = self.group.create.group.as_str(),
+            partition = self.partition.get(),
+            sequence = event.partition_sequence,
+            stream = ?stream_of(event),
+            version = event.stream_version,
+            tries,
+            "an event keeps failing and holds up {effect}; see the reason with `sierradb group info`, then fix the worker or use `sierradb group skip`"
+        );
+    }
+
     /// Advances past an examined range without events to deliver. Returns whether the change should be saved.
     fn pass(&self, cursor: &mut Cursor, found: &PlannedEvents) -> bool {
         let PlannedEvents { batch, is_complete, .. } = found;
         cursor.advance(batch, batch.end);
         cursor.skipped += batch.end.saturating_sub(self.position.next);
         // Unpark the stream once its retry has caught up with the main position. A redelivered batch does not prove
-        // that, because it may end before the main position.
-        if let Some(stream) = batch.stream().filter(|_| *is_complete && self.repeats.is_none()) {
+        // that, because it may end before the main position, and `SKIP` can move that position during a read.
+        let has_caught_up = *is_complete && self.end == cursor.position.next;
+        if let Some(stream) = batch.stream().filter(|_| has_caught_up) {
             cursor.unpark(stream);
         }
         batch.retry.is_some() || cursor.skipped >= GROUP_SKIPS_UNSAVED.get()

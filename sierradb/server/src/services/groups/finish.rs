@@ -12,7 +12,8 @@ use super::lead::no_cursor;
 use super::message::{Fault, Outcome};
 use super::serve::Leader;
 use crate::base::errors;
-use crate::base::limits::{PARK_REASON_MAX_BYTES, PARKED_MAX};
+use crate::base::knobs::LANE_PARKED_MAX;
+use crate::base::limits::PARK_REASON_MAX_BYTES;
 
 impl Leader<'_> {
     /// Runs `change` on the lane of `delivery`. An unknown delivery gets the first lane, where `batch_of` refuses it.
@@ -54,7 +55,10 @@ impl Leader<'_> {
                 return Err(Refusal::BeyondBatch { next, end: batch.end });
             }
             cursor.advance(&batch, next);
-            cursor.last_error.take_if(|_| next == batch.end);
+            if next == batch.end {
+                cursor.backoff_of(batch.stream()).reason = None;
+                cursor.backoff.reason.take_if(|_| cursor.position.failures == 0);
+            }
             if is_release || next == batch.end {
                 (cursor.lease, cursor.ended) = (None, Some((delivery.number, next)));
             } else if let Some(lease) = &mut cursor.lease {
@@ -117,9 +121,10 @@ impl Leader<'_> {
             }
             let batch = self.batch_of(cursor, delivery)?;
             let event = event.as_ref().filter(|it| self.is_pending(cursor, lane, &batch, it));
+            end_if_skipped(cursor, delivery, Some(sequence))?;
             let event = event.ok_or_else(|| not_pending(cursor, &batch, delivery, sequence))?;
-            if !is_parked && cursor.parks.len() >= PARKED_MAX {
-                return Err(Refusal::TooManyParked { partition, limit: PARKED_MAX });
+            if !is_parked && !cursor.ask_for_room(sequence) {
+                return Err(Refusal::TooManyParked { partition, limit: LANE_PARKED_MAX.get() });
             }
             cursor.park(&batch, stream_of(event), event.stream_version, sequence, shorten(reason));
             (cursor.lease, cursor.ended) = (None, Some((number, sequence)));
@@ -129,7 +134,7 @@ impl Leader<'_> {
     }
 
     /// Counts a failure of the event at `sequence`, or of the whole batch. Then either the event's stream is parked, or
-    /// the lane waits for `delay_ms`.
+    /// its track waits for `delay_ms`.
     pub(super) async fn fail(
         self,
         delivery: Delivery,
@@ -162,6 +167,7 @@ impl Leader<'_> {
             }
             let mut batch = self.batch_of(cursor, delivery)?;
             let event = event.as_ref().filter(|it| self.is_pending(cursor, lane, &batch, it));
+            end_if_skipped(cursor, delivery, sequence.or(only))?;
             if let (Some(sequence), None) = (sequence, event) {
                 return Err(not_pending(cursor, &batch, delivery, sequence));
             }
@@ -189,8 +195,10 @@ impl Leader<'_> {
             if cursor.is_revisit(&batch) {
                 return Ok(false);
             }
-            cursor.not_before = Some(now + Duration::from_millis(delay_ms));
-            Ok(cursor.last_error.replace(reason.unwrap_or_else(|| "failed".to_owned())).is_none())
+            let backoff = cursor.backoff_of(batch.stream());
+            backoff.until = Some(now + Duration::from_millis(delay_ms));
+            let earlier = backoff.reason.replace(reason.unwrap_or_else(|| "failed".to_owned()));
+            Ok(earlier.is_none() && batch.retry.is_none())
         })?;
         if begins_to_wait {
             // The reason can quote personal data, so it is not logged.
@@ -203,6 +211,22 @@ impl Leader<'_> {
             );
         }
         Ok(Outcome::Done)
+    }
+}
+
+/// Ends a delivery without counting a failure if `SKIP` has skipped the event that failed. The error makes its worker
+/// read again.
+fn end_if_skipped(
+    cursor: &mut Cursor,
+    delivery: Delivery,
+    failed: Option<u64>,
+) -> Result<(), Refusal> {
+    match cursor.lease.take_if(|lease| failed.is_some_and(|it| it < lease.skipped_end)) {
+        Some(_) => Err(Refusal::DeliveryExpired {
+            partition: delivery.partition,
+            delivery: delivery.number,
+        }),
+        None => Ok(()),
     }
 }
 

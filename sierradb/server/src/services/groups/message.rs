@@ -35,7 +35,7 @@ pub(super) enum Outcome {
     /// The encoded reply of `READ`.
     Batch(Bytes),
     Peeked(Peeked),
-    Partitions(Vec<PartitionRow>, Added<Vec<WaitRow>>),
+    Partitions(Vec<PartitionRow>, Added<Vec<WaitRow>>, Added<Vec<LanesRow>>),
     Parked(Vec<ParkedRow>),
 }
 
@@ -67,6 +67,25 @@ pub(super) struct PartitionRow {
 pub(super) struct WaitRow {
     pub(super) resumes_in: Duration,
     pub(super) last_error: Option<String>,
+}
+
+/// The lanes of the partition whose `PartitionRow` has the same index. Releases before 0.8.0 do not send it.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(super) struct LanesRow {
+    /// The main position of each lane.
+    pub(super) positions: Vec<u64>,
+    /// When the oldest waiting event became due, by the wall clock.
+    pub(super) waiting_since_ms: Option<u64>,
+    pub(super) failing: Option<WaitingEvent>,
+}
+
+/// An event that a group has yet to finish.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(super) struct WaitingEvent {
+    pub(super) stream: String,
+    pub(super) version: u64,
+    pub(super) sequence: u64,
+    pub(super) appended_ns: u64,
 }
 
 #[derive(Debug, Serialize, Deserialize)]

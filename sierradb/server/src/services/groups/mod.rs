@@ -3,12 +3,13 @@
 //! # How it works
 //! - `definitions` caches the group definitions and their `settings`, which are internal records (notes) in bucket 0.
 //!   `change` appends those notes. `arguments` compares definitions and estimates their size.
+//!   `starts` finds the sequences at which a group begins, and `preview` counts the effect of a seek.
 //! - The leader of a bucket coordinates deliveries from the bucket's partitions. `lead` keeps the leader's state for
 //!   one term, and `state` that of one group. `cursor` is the state machine of one lane of a partition: its position,
 //!   its lease and its parked streams. A group without `LANES` has one lane.
 //! - `progress` saves the leader's state as notes in the bucket's own log, and replays them on the next leader.
 //! - `offer` finds a bucket with events for a worker, `deliver` builds the batch, `finish` ends its delivery, and
-//!   `serve` runs the other requests on a leader.
+//!   `serve` runs the other requests on a leader. `waiting` finds the event at which a lane waits, and skips it.
 //! - `route` forwards a client's requests to the leaders. `upkeep` runs the background tasks and the leadership
 //!   handover.
 //! - `holds` reports to retention which events the groups still need.
@@ -31,12 +32,15 @@ mod holds;
 mod lead;
 mod message;
 mod offer;
+mod preview;
 mod progress;
 mod route;
 mod serve;
 mod settings;
+mod starts;
 mod state;
 mod upkeep;
+mod waiting;
 
 pub(crate) use definitions::Definition;
 pub(crate) use holds::Holds;

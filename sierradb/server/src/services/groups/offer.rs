@@ -22,15 +22,31 @@ struct Awaited {
     deadline: Mono,
 }
 
-/// Returns whether a new batch may be built for `cursor`: it has no lease, no read in progress and no active backoff.
-pub(super) fn is_free(cursor: &Cursor, now: Mono) -> bool {
-    cursor.lease.is_none() && !cursor.is_busy && cursor.not_before.is_none_or(|it| it <= now)
+/// Returns whether a new batch may be built for `cursor`: it has no lease and no read in progress.
+pub(super) fn is_free(cursor: &Cursor) -> bool {
+    cursor.lease.is_none() && !cursor.is_busy
 }
 
 /// Returns whether the lane has a parked stream to retry, or unexamined events before the watermark `end` that may be due.
-pub(super) fn has_work(service: &Groups, group: &Definition, cursor: &Cursor, end: u64) -> bool {
-    (cursor.position.next < end && delay_left(service, group, cursor).is_none())
-        || cursor.retrying().is_some()
+pub(super) fn has_work(
+    service: &Groups,
+    group: &Definition,
+    cursor: &Cursor,
+    now: Mono,
+    end: u64,
+) -> bool {
+    (cursor.position.next < end && !is_main_waiting(service, group, cursor, now))
+        || cursor.retrying(now).is_some()
+}
+
+/// Returns whether a backoff or `DELAY` holds back the main track.
+pub(super) fn is_main_waiting(
+    service: &Groups,
+    group: &Definition,
+    cursor: &Cursor,
+    now: Mono,
+) -> bool {
+    !cursor.backoff.is_over(now) || delay_left(service, group, cursor).is_some()
 }
 
 /// Returns the latest append time of the events that are due, if the group has a `DELAY`.
@@ -118,15 +134,17 @@ fn look(
             if let Some(lease) = &cursor.lease {
                 awaited.deadline = awaited.deadline.min(lease.deadline());
                 peeked.own = peeked.own.or((lease.consumer == consumer).then_some(lead.bucket_id));
-            } else if !is_free(cursor, now) {
-                let again = cursor.not_before.filter(|it| *it > now);
-                awaited.deadline = awaited.deadline.min(again.unwrap_or(awaited.deadline));
-            } else if has_work(service, group, cursor, feed.watermark(partition)) {
+            } else if cursor.is_busy {
+                // The end of the read wakes this request.
+            } else if has_work(service, group, cursor, now, feed.watermark(partition)) {
                 peeked.free.get_or_insert(lead.bucket_id);
-            } else if let Some(left) = delay_left(service, group, cursor) {
-                awaited.deadline = awaited.deadline.min(now + left);
             } else {
-                awaited.ends.push((partition, cursor.position.next));
+                let due = delay_left(service, group, cursor).map(|left| now + left);
+                let ends = cursor.backoffs().filter_map(|it| it.until).filter(|it| *it > now);
+                awaited.deadline = ends.chain(due).fold(awaited.deadline, Mono::min);
+                if due.is_none() && cursor.backoff.is_over(now) {
+                    awaited.ends.push((partition, cursor.position.next));
+                }
             }
         }
     })

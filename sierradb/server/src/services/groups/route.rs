@@ -11,7 +11,7 @@ use sierradb::Feature;
 use sierradb_io::{Mono, NodeId, Shutdown, mutant, site};
 use sierradb_net::Dialect;
 use sierradb_protocol::command::{AnyCommand, EGroup, GroupRead};
-use sierradb_protocol::reply::{GroupInfo, GroupPartition, ParkedStream};
+use sierradb_protocol::reply::{FailingEvent, GroupInfo, GroupPartition, ParkedStream};
 use sierradb_protocol::{PartitionId, PartitionSelector, Refusal};
 
 use super::definitions::Definition;
@@ -22,7 +22,7 @@ use crate::base::errors;
 use crate::base::limits::{
     GROUP_LEADER_WAIT, GROUP_OFFER_WAIT, GROUP_TICK, PARKED_LISTED_MAX, SEARCH_TIME_MS,
 };
-use crate::data::coordinator::{self, Destination, Failure, RetryPolicy};
+use crate::data::coordinator::{self, Added, Destination, Failure, RetryPolicy};
 
 /// To avoid a busy loop, `EGROUP READ` sleeps briefly after this many attempts in which a bucket appeared to have
 /// events but yielded no batch.
@@ -55,8 +55,8 @@ impl Route<'_> {
         self.in_bucket(self.bucket_of(partition)?, command).await.map(drop)
     }
 
-    /// Runs `EGROUP RETRY` in one partition or in all, and returns the number of parked streams that are being retried.
-    pub(crate) async fn retry(
+    /// Runs `RETRY` or `SKIP` in one partition or in all, and returns the number of retried streams or skipped events.
+    pub(crate) async fn count(
         self,
         partition: Option<PartitionId>,
         command: &EGroup,
@@ -102,20 +102,36 @@ impl Route<'_> {
         }
     }
 
-    pub(crate) async fn info(self) -> Result<GroupInfo, Refusal> {
-        let (create, mut info) = (&self.group.create, GroupInfo::default());
-        for outcome in self.in_all_buckets(&EGroup::Info(create.group.clone())).await? {
-            let Outcome::Partitions(rows, waits) = outcome else { return Err(unexpected()) };
-            let mut waits = waits.0.into_iter().flatten();
+    /// Returns the progress in each partition, with the positions of its lanes if its leader reports them.
+    pub(super) async fn partitions(self) -> Result<Vec<(GroupPartition, Vec<u64>)>, Refusal> {
+        let mut partitions = Vec::new();
+        for outcome in self.in_all_buckets(&EGroup::Info(self.group.create.group.clone())).await? {
+            let Outcome::Partitions(rows, waits, lanes) = outcome else { return Err(unexpected()) };
+            let (mut waits, mut lanes) =
+                (waits.0.into_iter().flatten(), lanes.0.into_iter().flatten());
             for PartitionRow { partition, next, lag, consumer, tries, parked } in rows {
                 let mut row = GroupPartition::new(PartitionId::new(partition), next, lag);
                 (row.consumer, row.tries, row.parked) = (consumer, tries, parked);
-                let wait = waits.next().unwrap_or_default();
+                let (wait, lanes) =
+                    (waits.next().unwrap_or_default(), lanes.next().unwrap_or_default());
                 (row.resumes_in_ms, row.last_error) = (whole_ms(wait.resumes_in), wait.last_error);
-                info.partitions.push(row);
+                row.waiting_since_ms = lanes.waiting_since_ms;
+                if let Some(found) = lanes.failing {
+                    let event = row.failing.insert(FailingEvent::default());
+                    event.stream_id = found.stream.into();
+                    (event.stream_version, event.partition_sequence) =
+                        (found.version, found.sequence);
+                }
+                partitions.push((row, lanes.positions));
             }
         }
-        info.partitions.sort_by_key(|it| it.partition);
+        partitions.sort_by_key(|(it, _)| it.partition);
+        Ok(partitions)
+    }
+
+    pub(crate) async fn info(self) -> Result<GroupInfo, Refusal> {
+        let (create, mut info) = (&self.group.create, GroupInfo::default());
+        info.partitions = self.partitions().await?.into_iter().map(|(it, _)| it).collect();
         (info.name, info.id, info.filter) =
             (create.group.to_string(), self.group.id, create.filter_args());
         let settings = self.group.settings();
@@ -288,10 +304,19 @@ impl Route<'_> {
                 Err(_) => Refusal::OldGroupLeader { bucket: bucket_id }.into(),
             });
         }
-        let args = AnyCommand::from(command.clone()).to_args();
         let is_resp3 = self.dialect == Dialect::Resp3;
-        let request = Request::Run { group: self.id(), bucket_id, args, is_resp3 };
-        ask(self.service, peer, &request).await
+        let request = |command: EGroup| {
+            let args = AnyCommand::from(command).to_args();
+            Request::Run { group: self.id(), bucket_id, args, is_resp3 }
+        };
+        if let EGroup::Skip { group, .. } = command {
+            // A leader that does not report its lanes cannot parse `SKIP` either.
+            let info = ask(self.service, peer, &request(EGroup::Info(group.clone()))).await?;
+            if matches!(info, Outcome::Partitions(_, _, Added(None))) {
+                return Err(Refusal::OldGroupLeader { bucket: bucket_id }.into());
+            }
+        }
+        ask(self.service, peer, &request(command.clone())).await
     }
 }
 

@@ -15,6 +15,7 @@ use super::deliver::{self, stream_of};
 use super::lead::{Lead, lanes_of};
 use super::message::{Fault, Outcome, ParkedRow, PartitionRow, WaitRow};
 use super::offer::delay_left;
+use super::waiting::OLDEST_SEARCH_TIME;
 use crate::base::errors;
 use crate::base::limits::{GROUP_TICK, PARKED_LISTED_MAX};
 use crate::data::coordinator::Added;
@@ -42,14 +43,19 @@ pub(super) async fn run(
         }
         EGroup::Resume(_) => here.resume(),
         EGroup::Retry { stream, .. } => Box::pin(here.retry(stream.as_ref())).await,
+        EGroup::Skip { partition, sequence, .. } => {
+            Box::pin(here.skip(*partition, *sequence)).await
+        }
         EGroup::Wait { partition, sequence, timeout_ms, .. } => {
             Box::pin(here.wait(*partition, *sequence, Duration::from_millis(*timeout_ms))).await
         }
         EGroup::Info(_) => {
             // Confirm first, because followers can serve events that this node is still writing to its disk.
             lead.confirm(service).await?;
+            service.io.timeout(OLDEST_SEARCH_TIME, Box::pin(here.find_oldest())).await;
             let rows = partition_rows(service, &lead, group)?;
-            return Ok(Outcome::Partitions(rows, Added(Some(here.waits()?))));
+            let (waits, lanes) = (Added(Some(here.waits()?)), Added(Some(here.lanes_rows()?)));
+            return Ok(Outcome::Partitions(rows, waits, lanes));
         }
         EGroup::Parked(_) => here.parked(),
         _ => Err(errors::internal("this request does not run on a leader").into()),
@@ -101,12 +107,12 @@ impl Leader<'_> {
     fn waits(self) -> Result<Vec<WaitRow>, Fault> {
         self.lead.with_group(self.service, self.group, |state, now| {
             let left = |cursor: &Cursor| {
-                let until = cursor.not_before.max(state.waits_until());
+                let until = cursor.backoff.until.max(state.waits_until());
                 until.map(|it| it.since(now)).max(delay_left(self.service, self.group, cursor))
             };
             let row = |lanes: &[Cursor]| WaitRow {
                 resumes_in: lanes.iter().filter_map(left).max().unwrap_or_default(),
-                last_error: lanes.iter().find_map(|it| it.last_error.clone()),
+                last_error: last_error(lanes),
             };
             state.cursors.chunks(self.group.lanes()).map(row).collect()
         })
@@ -115,7 +121,10 @@ impl Leader<'_> {
     fn resume(self) -> Result<Outcome, Fault> {
         self.lead.with_group(self.service, self.group, |state, _| {
             state.inherited_at = None;
-            state.cursors.iter_mut().for_each(|it| it.not_before = None);
+            for cursor in &mut state.cursors {
+                cursor.backoff.until = None;
+                cursor.parks.values_mut().for_each(|it| it.backoff.until = None);
+            }
         })?;
         self.group.changed.notify_waiters();
         Ok(Outcome::Done)
@@ -181,9 +190,8 @@ impl Leader<'_> {
             if let Some(from) = from_version.filter(|it| !(first..=end).contains(it)) {
                 return Err(Refusal::RetryOutOfRange { from, first: park.version });
             }
-            if let Some(skipped) = skipped.filter(|it| it.stream_version >= park.version) {
-                park.version = skipped.stream_version + 1;
-                park.position.advance(skipped.partition_sequence + 1);
+            if let Some(skipped) = skipped {
+                park.skip(skipped.stream_version, skipped.partition_sequence);
             }
             park.retry();
             Ok(true)
@@ -199,17 +207,19 @@ impl Leader<'_> {
         timeout: Duration,
     ) -> Result<Outcome, Fault> {
         let Self { service, lead, group } = self;
-        let (deadline, mut event) = (service.io.clock().now() + timeout.min(GROUP_TICK), None);
+        let deadline = service.io.clock().now() + timeout.min(GROUP_TICK);
+        let mut event: Option<Option<EventRecord>> = None;
         loop {
             let changed = group.changed.notified();
             let is_stored = sequence < service.database.local().watch_all().watermark(partition);
-            if is_stored && event.is_none() {
-                event = Some(self.event_at(partition, sequence).await?);
-            }
+            let mut needs_event = false;
             let verdict = lead.with_group(service, group, |state, _| {
-                let lanes = &*lanes_of(service, group, state, partition).ok()?;
+                let lanes =
+                    &*lanes_of(service, group, state, partition).ok().filter(|_| is_stored)?;
+                let mut parks = lanes.iter().flat_map(|it| it.parks.values());
+                needs_event = event.is_none() && parks.any(|it| it.position.next <= sequence);
                 let park_of = |stream| lanes.iter().find_map(|it| it.parks.get(stream));
-                let park = event.as_ref()?.as_ref().map(stream_of).and_then(park_of);
+                let park = event.as_ref().and_then(Option::as_ref).map(stream_of).and_then(park_of);
                 let checked =
                     if mutant!(service.io, wait_checks_one_lane) { 1 } else { lanes.len() };
                 match park.filter(|it| it.position.next <= sequence) {
@@ -221,6 +231,20 @@ impl Leader<'_> {
                         .then_some(1),
                 }
             })?;
+            if needs_event {
+                // The filter must not apply. Clients wait for the last event of a write, which need not be the one that matches.
+                let (range, mut events) = (
+                    ReadRange { end: sequence, ..ReadRange::from(sequence, 1) },
+                    Vec::<EventRecord>::new(),
+                );
+                service
+                    .database
+                    .visit_partition(partition, range, &mut events)
+                    .await
+                    .map_err(errors::of_read)?;
+                event = Some(events.pop());
+                continue;
+            }
             if let Some(verdict) = verdict {
                 return Ok(Outcome::Number(verdict));
             }
@@ -248,4 +272,19 @@ impl Leader<'_> {
             Outcome::Parked(rows.take(PARKED_LISTED_MAX).collect())
         })
     }
+}
+
+/// Returns why a partition waits. The lane with the most failures comes first, because `INFO` names its event.
+fn last_error(lanes: &[Cursor]) -> Option<String> {
+    let failed = lanes.iter().filter(|it| it.backoff.reason.is_some() || it.lacks_room());
+    let Some(worst) = failed.max_by_key(|it| (it.position.failures, it.lacks_room())) else {
+        return lanes.iter().flat_map(Cursor::backoffs).find_map(|it| it.reason.clone());
+    };
+    let reason = worst.backoff.reason.as_deref().unwrap_or("failed");
+    Some(match lanes.iter().find(|it| it.lacks_room()).map(|it| it.parks.len()) {
+        Some(limit) => format!(
+            "{reason} (no room to park more than {limit} streams: retry them, or skip their events)"
+        ),
+        None => reason.to_owned(),
+    })
 }

@@ -1,6 +1,7 @@
 //! The background tasks of consumer groups, their handover before a planned leader change, and their backlog metrics.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -9,8 +10,11 @@ use sierradb_io::{Fut, Mono, TaskName, mutant, site};
 use sierradb_protocol::GroupName;
 
 use super::lead::{Lead, LeadState};
+use super::offer::spread;
 use super::progress::Progress;
+use super::serve::Leader;
 use super::state::GroupState;
+use super::waiting::OLDEST_SEARCH_TIME;
 use super::{Definition, Groups, serve};
 use crate::base::limits::{GROUP_SAVE_INTERVAL, GROUP_TICK, GROUP_TRANSFER_PAUSE};
 
@@ -19,20 +23,49 @@ pub(crate) struct Backlog {
     pub(crate) group: GroupName,
     pub(crate) lag: u64,
     pub(crate) parked: u64,
+    /// How long the oldest waiting event outside parked streams has been due.
+    pub(crate) waited: Duration,
+    pub(crate) is_paused: bool,
 }
 
 /// Returns the backlog of each consumer group, ignoring buckets whose group state is not loaded yet.
-pub(crate) fn backlogs(service: &Groups) -> Vec<Backlog> {
+pub(crate) async fn backlogs(service: &Groups) -> Vec<Backlog> {
     let mut leads = service.leads();
     leads.retain(|lead| lead.is_loaded());
-    let groups = service.definitions.all().into_iter().map(|group| {
-        let ready = leads.iter().filter(|it| !it.is_before_start(service, &group));
-        let rows = ready.filter_map(|it| serve::partition_rows(service, it, &group).ok());
+    let groups = service.definitions.all();
+    let search = async {
+        // The first group varies, so that all groups get a turn if the time does not suffice for them.
+        let first = spread(service.turn.fetch_add(1, Ordering::Relaxed), groups.len());
+        for group in groups.iter().cycle().skip(first).take(groups.len()) {
+            for leader in leaders(service, &leads, group) {
+                leader.find_oldest().await;
+            }
+        }
+    };
+    service.io.timeout(OLDEST_SEARCH_TIME, Box::pin(search)).await;
+    let now_ms = service.io.clock().wall_ns() / 1_000_000;
+    let backlogs = groups.iter().map(|group| {
+        let leaders = leaders(service, &leads, group);
+        let rows =
+            leaders.iter().filter_map(|it| serve::partition_rows(service, it.lead, group).ok());
         let (lag, parked) =
             rows.flatten().fold((0, 0), |sum, it| (sum.0 + it.lag, sum.1 + it.parked));
-        Backlog { group: group.create.group.clone(), lag, parked }
+        let lanes = leaders.iter().filter_map(|it| it.lanes_rows().ok()).flatten();
+        let since_ms = lanes.filter_map(|it| it.waiting_since_ms).fold(now_ms, u64::min);
+        let (waited, is_paused) =
+            (Duration::from_millis(now_ms - since_ms), group.settings().is_paused);
+        Backlog { group: group.create.group.clone(), lag, parked, waited, is_paused }
     });
-    groups.collect()
+    backlogs.collect()
+}
+
+fn leaders<'a>(
+    service: &'a Groups,
+    leads: &'a [Arc<Lead>],
+    group: &'a Definition,
+) -> Vec<Leader<'a>> {
+    let ready = leads.iter().filter(|it| !it.is_before_start(service, group));
+    ready.map(|lead| Leader { service, lead, group }).collect()
 }
 
 /// Starts the background work, which ends when the server begins to stop.

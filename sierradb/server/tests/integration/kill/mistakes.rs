@@ -3,6 +3,7 @@
 use crate::kill::fleet::Unit;
 use crate::kill::ordered::call;
 use crate::process::run_at;
+use crate::resp::{Client, Fields};
 
 #[test]
 fn server_log_and_cli_warn_about_a_wildcard_in_a_group_prefix() {
@@ -32,6 +33,7 @@ fn warning_about_a_misused_option_is_logged_once_and_omits_the_option_value() {
         ("EWRITE * CHECK TAG ada* EVENT s E", "TAG has no wildcards"),
         ("EALL 0 TAG ada*", "TAG has no wildcards"),
         ("EMAPPEND 550e8400-e29b-41d4-a716-446655440000 t E TAG ada", "EMAPPEND has no option TAG"),
+        ("EALL 0 SINCE 1700000000", "SINCE takes milliseconds"),
         ("EREAD STREAMS s NAME E", "EREAD STREAMS has no option NAME"),
     ];
     for (request, warning) in mistakes {
@@ -42,4 +44,32 @@ fn warning_about_a_misused_option_is_logged_once_and_omits_the_option_value() {
     let log = unit.log();
     assert!(mistakes.iter().all(|(_, warning)| log.matches(warning).count() == 1), "{log}");
     assert!(!log.contains("ada*"), "{log}");
+}
+
+#[test]
+fn a_seek_with_since_alone_and_in_seconds_gets_two_warnings() {
+    let unit = Unit::new(&[], &[]).started();
+    call(&unit, "EGROUP CREATE g FROM 0 PREFIX order-");
+    call(&unit, "EGROUP SEEK g FROM 0 SINCE 1700000000");
+    unit.logs("give 1700000000000");
+    unit.logs("has replaced the whole filter");
+    run_at(unit.client, "group list").exits(0).reports("SINCE takes milliseconds");
+}
+
+#[test]
+fn server_log_and_cli_name_an_event_that_keeps_failing() {
+    let unit = Unit::new(&[], &[]).started();
+    let mut client = Client::connect(unit.client);
+    client.call("EGROUP CREATE g FROM 0");
+    let partition = client.call("EAPPEND order-7 E").int("partition_id");
+    for _ in 0..8 {
+        let delivery = client.call("EGROUP READ g w BLOCK 0").int("delivery");
+        client.call(&format!("EGROUP FAIL g {partition} {delivery} 0 0 ada@example.com"));
+    }
+    unit.logs("an event keeps failing");
+    let log = unit.log();
+    assert!(log.matches("order-7").count() == 1 && !log.contains("ada@"), "{log}");
+    run_at(unit.client, "group list")
+        .reports("version 0 of stream 'order-7', which has failed 8 times")
+        .reports(&format!("sierradb group skip g {partition} 0"));
 }

@@ -1,9 +1,11 @@
 //! Requests of consumer groups that meet a concurrent change, a failed read or an older leader.
 
+mod recovery;
+
 use std::time::Duration;
 
 use sierradb_io::sim::Fault;
-use sierradb_protocol::reply::GroupInfo;
+use sierradb_protocol::reply::{GroupInfo, SeekPreview};
 use sierradb_protocol::{Refusal, Value};
 
 use super::cluster::{Setup, SimCluster};
@@ -149,5 +151,41 @@ fn park_refuses_an_event_outside_the_filter_even_if_it_is_unreadable() {
             error_text(&client.call(&format!("EGROUP PARK g 1 {delivery} 0 why")).await),
             format!("INVALIDARG {}", Refusal::NotInBatch { sequence: 0 })
         );
+    });
+}
+
+#[test]
+fn a_dry_run_of_a_seek_past_unreadable_events_gives_an_upper_bound() {
+    let settings = format!("{TWO_BUCKETS}\ncache.capacity_bytes = 0\n{TINY_SEGMENTS}");
+    simulate(&settings, async |server, mut client| {
+        client.succeed("EGROUP CREATE g FROM 0").await;
+        store_unreadable_event(server, &mut client).await;
+        let preview =
+            SeekPreview::read(&client.call("EGROUP SEEK g FROM LATEST DRYRUN").await).unwrap();
+        assert_eq!((preview.dropped, preview.is_exact), (30, false));
+    });
+}
+
+#[test]
+fn the_metrics_show_a_pause_and_the_wait_of_the_oldest_matching_event_without_a_worker() {
+    simulate("http.address = '127.0.0.1:9191'", async |server, mut client| {
+        for group in ["all FROM 0", "other FROM 0 NAME Other", "late FROM 0 DELAY 15000"] {
+            client.succeed(&format!("EGROUP CREATE {group}")).await;
+        }
+        client.succeed("EGROUP UPDATE all PAUSED yes").await;
+        client.succeed(APPEND).await;
+        server.io.sleep(Duration::from_secs(20)).await;
+        client.succeed("EGROUP CREATE new FROM 0").await;
+        let mut scraper = server.connect_to(9191).await;
+        scraper.raw("GET /metrics HTTP/1.0\r\n\r\n").await;
+        let text = scraper.rest().await;
+        let whole = |metric: &str, group: &str| {
+            let (_, rest) =
+                text.split_once(&format!("sierradb_group_{metric}{{group=\"{group}\"}} ")).unwrap();
+            rest.split(['.', '\n']).next().unwrap()
+        };
+        let groups = ["all", "other", "late", "new"];
+        assert_eq!(groups.map(|it| whole("oldest_waiting_seconds", it)), ["20", "0", "5", "0"]);
+        assert_eq!(groups.map(|it| whole("paused", it)), ["1", "0", "0", "0"]);
     });
 }

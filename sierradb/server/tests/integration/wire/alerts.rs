@@ -25,11 +25,11 @@ fn commands_with(flag: Flag) -> BTreeSet<String> {
 
 #[test]
 fn alert_and_dashboard_queries_cover_all_append_and_read_commands() {
-    // `EXEC` counts as an append command. `EREAD` is excluded from read latency, because it can block on purpose.
+    // `EXEC` counts as an append command. `EREAD` and `EALL` are excluded from read latency, because they can block.
     let (mut appends, reads) = (commands_with(Flag::Write), commands_with(Flag::ReadOnly));
     appends.insert("exec".to_owned());
     let mut prompt_reads = reads.clone();
-    assert!(prompt_reads.remove("eread"));
+    assert!(prompt_reads.remove("eread") && prompt_reads.remove("eall"));
 
     assert_eq!(selections(ALERTS), [appends.clone()]);
     let dashboard: serde_json::Value = serde_json::from_str(DASHBOARD).unwrap();

@@ -93,7 +93,7 @@ fn a_group_is_paused_changed_and_moved_back_while_a_worker_waits() {
     }
     let error =
         client.refused("EGROUP CREATE g FROM 0 LEASE 100 DELAY 1 REVISIT 1000 LANES 2 PREFIX b");
-    assert!(error.contains("differs in LEASE, DELAY, REVISIT, LANES, PREFIX."), "{error}");
+    assert!(error.contains("differs in DELAY, REVISIT, LANES, PREFIX."), "{error}");
     let group = info(&mut client);
     assert_eq!((group.lease_ms, group.max_tries, group.filter.len()), (5000, Some(4), 0));
 }
@@ -176,13 +176,14 @@ fn existing_workers_may_fail_events_but_not_change_their_group() {
     for rules in ["+egroup", "+@write +@stream +@slow +@dangerous", "+egroup|park"] {
         let mut worker = login(rules);
         worker.fails("EGROUP FAIL g 0 1 * 0", "NOTFOUND delivery");
-        for denied in ["RESUME g", "UPDATE g PAUSED yes", "SEEK g FROM 0"] {
+        for denied in ["RESUME g", "UPDATE g PAUSED yes", "SEEK g FROM 0", "SKIP g 0 0"] {
             worker.fails(&format!("EGROUP {denied}"), "NOPERM");
         }
     }
     for rules in ["+egroup -egroup|park", "+@write -egroup|fail", "+egroup|ack"] {
         login(rules).fails("EGROUP FAIL g 0 1 * 0", "NOPERM");
     }
+    login("+egroup").fails("EGROUP CREATE all FROM 0 PREFIX a", "NOPERM");
     for rules in ["+@admin", "+egroup|seek"] {
         let mut operator = login(rules);
         operator.fails("EGROUP SEEK g FROM 0 ALL", "NOPERM");
@@ -285,4 +286,113 @@ fn a_second_read_does_not_extend_a_batch_that_has_lost_an_event() {
     client.call("ETRIM a BEFORE 1");
     let again = read(&mut client, "w COUNT 2").unwrap();
     assert_eq!((sequences(&again), again.next), (vec![1], 2));
+}
+
+#[test]
+fn options_that_an_operator_has_changed_never_fail_a_later_create() {
+    let (mut server, mut client) = start("TRIES 3 PREFIX a", "aa");
+    for change in [
+        "UPDATE g TRIES 5",
+        "SEEK g FROM 1 LANES 2 PREFIX b",
+        "UPDATE g TRIES 3",
+        "SEEK g FROM 2 LANES 3 PREFIX c",
+    ] {
+        client.ok(&format!("EGROUP {change}"));
+    }
+    server.restart();
+    let mut client = server.resp3();
+    client.ok("EGROUP CREATE g FROM 1 TRIES 5 LANES 2 PREFIX b");
+    let error = client.refused("EGROUP CREATE g FROM 0 TRIES 9 LEASE 100 PREFIX d");
+    assert!(error.contains("differs in LEASE, PREFIX."), "{error}");
+    assert_eq!(info(&mut client).max_tries, Some(3));
+
+    client.call("EGROUP DELETE g");
+    client.ok("EGROUP CREATE g FROM 0");
+    client.fails("EGROUP CREATE g FROM 0 TRIES 5", "INVALIDARG group 'g' exists");
+}
+
+#[test]
+fn wait_reports_a_parked_write_whose_last_event_does_not_pass_the_filter() {
+    let (_server, mut client) = start("NAME Paid", "");
+    client.store("EWRITE * EVENT a Paid EVENT a Other");
+    append(&mut client, "b");
+    let batch = read(&mut client, "w").unwrap();
+    client.ok(&request("PARK", &batch, "0 why"));
+    assert_eq!(drain(&mut client), [0; 0]);
+    assert_eq!(client.call("EGROUP WAIT g 0 1 0"), Value::Integer(0));
+    assert_eq!(client.call("EGROUP WAIT g 0 2 0"), Value::Integer(1));
+    client.call("EGROUP RETRY g");
+    assert_eq!(drain(&mut client), [0]);
+    assert_eq!(client.call("EGROUP WAIT g 0 1 0"), Value::Integer(1));
+}
+
+#[test]
+fn retries_and_new_events_take_turns_and_do_not_share_their_delays() {
+    let (_server, mut client) = start("LEASE 600000", "abcxyz");
+    for sequence in 0..3 {
+        let batch = read(&mut client, "w").unwrap();
+        client.ok(&request("PARK", &batch, format!("{sequence} why")));
+    }
+    client.call("EGROUP RETRY g");
+    for (sequence, verb, rest) in [
+        (0, "FAIL", "* 600000"),
+        (3, "ACK", "4"),
+        (1, "FAIL", "* 0"),
+        (4, "FAIL", "* 600000"),
+        (2, "ACK", "3"),
+        (1, "ACK", "2"),
+    ] {
+        let batch = read(&mut client, "w COUNT 1").unwrap();
+        assert_eq!(sequences(&batch), [sequence]);
+        client.ok(&request(verb, &batch, rest));
+    }
+    assert_eq!(read(&mut client, "w"), None);
+    client.ok("EGROUP RESUME g");
+    assert_eq!(BTreeSet::from_iter(drain(&mut client)), [0, 4, 5].into());
+}
+
+#[test]
+fn a_group_starts_at_a_time_or_after_a_position_and_keeps_its_filter() {
+    let (mut server, mut client) = start("", "");
+    client.call("EGROUP DELETE g");
+    let positions = [("b", 90), ("a", 10), ("a", 20), ("b", 30), ("a", 5)].map(|(stream, ms)| {
+        let reply = client.store(&format!("EWRITE * WITHPOSITION EVENT {stream} E TIMESTAMP {ms}"));
+        read_positioned(&reply).unwrap().unwrap()
+    });
+    let create = format!("EGROUP CREATE h FROM AFTER {}", positions[1]);
+    for _ in 0..2 {
+        client.ok("EGROUP CREATE g FROM TIME 20 PREFIX a");
+        client.ok(&create);
+        client.fails("EGROUP CREATE g FROM TIME 21 PREFIX a", "INVALIDARG group 'g' exists");
+        server.restart();
+        client = server.resp3();
+    }
+    assert_eq!(drain(&mut client), [2, 4]);
+    let after = format!("AFTER {}", positions[2]);
+    for (from, expected) in [("TIME 10", &[1, 2, 4][..]), (&after, &[4]), ("TIME 21", &[])] {
+        client.ok(&format!("EGROUP SEEK g FROM {from}"));
+        assert_eq!(drain(&mut client), expected, "{from}");
+    }
+    let unknown = format!("AFTER {}", "0".repeat(36));
+    for (from, error) in [
+        ("TIME 1700000000", "seconds"),
+        ("TIME 9000000000000", "future"),
+        (&unknown, "another database"),
+    ] {
+        assert!(client.refused(&format!("EGROUP SEEK g FROM {from}")).contains(error), "{from}");
+    }
+}
+
+#[test]
+fn skip_leaves_the_delivery_with_its_worker_and_counts_no_failure_of_it() {
+    for (verb, rest) in [("FAIL", "* 600000"), ("PARK", "0 why")] {
+        let (_server, mut client) = start("LEASE 600000 TRIES 1", "aa");
+        let batch = read(&mut client, "w COUNT 1").unwrap();
+        for count in [1, 0] {
+            assert_eq!(client.call("EGROUP SKIP g 0 0"), Value::Integer(count));
+        }
+        assert_eq!(read(&mut client, "other"), None);
+        client.fails(&request(verb, &batch, rest), "NOTFOUND delivery");
+        assert_eq!(drain(&mut client), [1]);
+    }
 }

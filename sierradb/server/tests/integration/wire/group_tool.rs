@@ -122,3 +122,29 @@ fn the_tool_changes_a_group_and_shows_why_it_waits() {
     lines(&server, "seek g --from latest");
     assert_eq!(lines(&server, "list")[1..], ["g 0 0", "warning: group 'g' is paused"]);
 }
+
+#[test]
+fn seek_says_what_it_drops_or_repeats_and_skip_drops_only_one_event() {
+    let (server, mut client) = super::groups::start("LEASE 600000 PREFIX a PREFIX b", "baxabb");
+    for (verb, rest) in [("PARK", "1 why"), ("FAIL", "4 600000")] {
+        let number = read(&mut client).delivery.number;
+        client.ok(&format!("EGROUP {verb} g 0 {number} {rest}"));
+    }
+    assert_eq!(
+        lines(&server, "seek g --from 5 --dry-run").join("; "),
+        "dry run: the group was not moved; filter PREFIX a PREFIX b; dropped events 3; repeated events 0; unparked streams 1"
+    );
+    for sequence in [3, 5] {
+        assert_fails(&server, &format!("skip g 0 {sequence}"), 3, "is not the next event");
+    }
+    assert_fails(&server, "skip g 0 6", 3, "beyond");
+    assert_fails(&server, "skip g 0 0", 3, "nothing was skipped");
+    for (skipped, delivered) in [(4, 5), (1, 3)] {
+        lines(&server, &format!("skip g 0 {skipped}"));
+        assert_eq!(super::groups::drain(&mut client), [delivered]);
+    }
+    assert_eq!(
+        lines(&server, "seek g --from-time 2020-01-01").join("; "),
+        "moved the group; filter PREFIX a PREFIX b; dropped events 0; repeated events 5; unparked streams 0"
+    );
+}

@@ -5,9 +5,9 @@ use std::str::FromStr;
 
 use clap::{ArgGroup, Args, Subcommand};
 use sierradb_protocol::command::FollowFrom;
-use sierradb_protocol::{GroupName, PartitionSelector, StreamId};
+use sierradb_protocol::{GroupName, PartitionSelector, Position, StreamId};
 
-use crate::cli::tool::ServerArgs;
+use crate::cli::tool::{ServerArgs, parse_time};
 
 /// Arguments of `group`.
 #[derive(Debug, Clone, Args)]
@@ -28,9 +28,11 @@ pub enum GroupAction {
     Parked(NameArgs),
     /// Deliver the waiting events of all parked streams, or of one; does not wait for the workers
     Retry(RetryArgs),
+    /// Skip one event that holds up a partition or a parked stream; the group will never deliver it
+    Skip(SkipArgs),
     /// Change the settings of a group, or pause it; keeps its positions and deliveries
     Update(UpdateArgs),
-    /// Move a group, or change its lanes; drops its parked streams and deliveries
+    /// Move a group, or change its lanes; keeps its filter, and drops its parked streams and deliveries
     Seek(SeekArgs),
     /// End the waits of a group after a crash or a failure; an old worker may still be handling the same events
     Resume(NameArgs),
@@ -64,6 +66,18 @@ pub struct RetryArgs {
     pub partition: Option<u16>,
 }
 
+/// Arguments of `group skip`.
+#[derive(Debug, Clone, Args)]
+pub struct SkipArgs {
+    /// The group and the server to connect to
+    #[command(flatten)]
+    pub target: NameArgs,
+    /// Partition of the event, as `group info` or `group parked` shows it
+    pub partition: u16,
+    /// Sequence of the event
+    pub sequence: u64,
+}
+
 /// Arguments of `group update`.
 #[derive(Debug, Clone, Args)]
 #[command(group = ArgGroup::new("setting").required(true).multiple(true))]
@@ -90,10 +104,20 @@ pub struct UpdateArgs {
 
 /// Arguments of `group seek`.
 #[derive(Debug, Clone, Args)]
+#[command(group = ArgGroup::new("start").required(true))]
 pub struct SeekArgs {
     /// New position: a sequence for all partitions such as 0, `latest`, or `current` to keep the positions
-    #[arg(long, value_name = "START", value_parser = start)]
-    pub from: OrNone<FollowFrom<PartitionSelector>>,
+    #[arg(long, value_name = "START", group = "start", value_parser = start)]
+    pub from: Option<OrNone<FollowFrom<PartitionSelector>>>,
+    /// Start at the first events of this time: ISO 8601 (2024-10-18T10:30:00Z; UTC if it has no zone) or milliseconds since 1970
+    #[arg(long, value_name = "TIME", group = "start", value_parser = parse_time)]
+    pub from_time: Option<u64>,
+    /// Start after the event with this position in the order of all events
+    #[arg(long, value_name = "POSITION", group = "start", value_parser = position)]
+    pub after: Option<Position>,
+    /// Change nothing, and only print how many events the group would drop or repeat
+    #[arg(long)]
+    pub dry_run: bool,
     /// Number of workers that can share a partition
     #[arg(long, value_name = "N")]
     pub lanes: Option<u8>,
@@ -115,8 +139,15 @@ fn start(text: &str) -> Result<OrNone<FollowFrom<PartitionSelector>>, &'static s
         ("current", _) => Ok(None),
         ("latest", _) => Ok(Some(FollowFrom::Latest)),
         (_, Ok(sequence)) => Ok(Some(FollowFrom::At(sequence))),
-        _ => Err("expected a sequence, `latest` or `current`"),
+        _ => Err(
+            "expected a sequence, `latest` or `current`; give a time with --from-time, and a position with --after",
+        ),
     }
+}
+
+fn position(text: &str) -> Result<Position, &'static str> {
+    Position::from_word(text.as_bytes())
+        .ok_or("expected 36 lower-case hexadecimal digits, as WITHPOSITION returns them")
 }
 
 impl GroupAction {
@@ -126,6 +157,7 @@ impl GroupAction {
             Self::List(it) => it,
             Self::Info(it) | Self::Parked(it) | Self::Resume(it) => &mut it.server,
             Self::Retry(it) => &mut it.target.server,
+            Self::Skip(it) => &mut it.target.server,
             Self::Update(it) => &mut it.target.server,
             Self::Seek(it) => &mut it.target.server,
         }

@@ -2,7 +2,9 @@
 
 use std::io::Write;
 
-use sierradb_protocol::reply::{GroupInfo, ParkedStream};
+use bytes::Bytes;
+use sierradb_protocol::limits::GROUP_TRIES_WARNED;
+use sierradb_protocol::reply::{GroupInfo, ParkedStream, SeekPreview};
 
 use crate::base::prose;
 
@@ -12,11 +14,10 @@ pub(super) fn list(groups: &[GroupInfo], out: &mut impl Write) -> std::io::Resul
 }
 
 pub(super) fn info(group: &GroupInfo, out: &mut impl Write) -> std::io::Result<()> {
-    let filter: Vec<_> = group.filter.iter().map(|word| String::from_utf8_lossy(word)).collect();
     let summary = [
         ("group", group.name.clone()),
         ("id", group.id.to_string()),
-        ("filter", if filter.is_empty() { "none".to_owned() } else { filter.join(" ") }),
+        ("filter", filter(&group.filter)),
         ("lease", format!("{} ms", group.lease_ms)),
         ("max tries", group.max_tries.map_or("unlimited".to_owned(), |it| it.to_string())),
         ("lag", group.lag().to_string()),
@@ -60,10 +61,43 @@ pub(super) fn info(group: &GroupInfo, out: &mut impl Write) -> std::io::Result<(
     table(["partition", "resumes in", "last error"], rows, out)
 }
 
-/// Warns if a group is paused, or if its filter contains `*`, which is matched literally.
+pub(super) fn seek(preview: &SeekPreview, out: &mut impl Write) -> std::io::Result<()> {
+    let bound = if preview.is_exact { "" } else { "at most " };
+    writeln!(out, "filter            {}", printable(&filter(&preview.filter)))?;
+    writeln!(out, "dropped events    {bound}{}", preview.dropped)?;
+    writeln!(out, "repeated events   {bound}{}", preview.repeated)?;
+    writeln!(out, "unparked streams  {}", preview.unparked)
+}
+
+fn filter(words: &[Bytes]) -> String {
+    match words {
+        [] => "none".to_owned(),
+        _ => String::from_utf8_lossy(&words.join(&b' ')).into_owned(),
+    }
+}
+
+/// Warns if a group is paused, if an event keeps failing, or if its filter is probably a mistake.
 pub(super) fn warning(group: &GroupInfo, out: &mut impl Write) -> std::io::Result<()> {
     if group.is_paused {
         writeln!(out, "warning: group '{}' is paused", printable(&group.name))?;
+    }
+    let name = printable(&group.name);
+    for row in group.partitions.iter().filter(|it| it.tries >= GROUP_TRIES_WARNED) {
+        let (partition, tries) = (row.partition, row.tries);
+        write!(out, "warning: group '{name}': partition {partition} waits for ")?;
+        match &row.failing {
+            Some(event) => writeln!(
+                out,
+                "version {} of stream '{}', which has failed {tries} times; fix the worker, or run `sierradb group skip {name} {partition} {}`",
+                event.stream_version,
+                printable(&String::from_utf8_lossy(&event.stream_id)),
+                event.partition_sequence
+            )?,
+            None => writeln!(out, "an event that has failed {tries} times")?,
+        }
+    }
+    if let Some(problem) = prose::time_in_seconds("SINCE", group.since_ms()) {
+        writeln!(out, "warning: group '{name}': {problem}")?;
     }
     // Option names never contain `*`, so the first argument that contains it is a value, and the previous argument is
     // its option name.

@@ -3,11 +3,11 @@
 use std::io::{Write, stderr, stdout};
 
 use sierradb_io::Io;
-use sierradb_protocol::command::{EGroup, GroupSeek, GroupUpdate, RetryStream};
-use sierradb_protocol::reply::{GroupInfo, ParkedStream, ReplyError, read_each};
+use sierradb_protocol::command::{EGroup, GroupSeek, GroupStart, GroupUpdate, RetryStream};
+use sierradb_protocol::reply::{GroupInfo, ParkedStream, ReplyError, SeekPreview, read_each};
 use sierradb_protocol::{ErrorCode, GroupName, PartitionId, StreamId, Value};
 
-use super::args::{GroupAction, GroupArgs, RetryArgs};
+use super::args::{GroupAction, GroupArgs, RetryArgs, SeekArgs, SkipArgs};
 use super::print::{self, printable};
 use crate::base::limits::PARKED_LISTED_MAX;
 use crate::cli::output::{DONE, fail};
@@ -37,6 +37,12 @@ enum Failure {
     Unconfirmed(PeerError),
     #[error("{0}. The change may have taken effect: check with `sierradb group info`")]
     ChangeUnconfirmed(PeerError),
+    #[error(
+        "nothing was skipped, because that event is done or does not pass the filter: `sierradb group info` and `sierradb group parked` show the waiting events"
+    )]
+    NotWaiting,
+    #[error("the server does not know this request: upgrade it to 0.8.0 or later")]
+    OldServer,
 }
 
 /// Runs a `group` subcommand. Returns the exit code: 0 on success, 3 on failure.
@@ -87,16 +93,57 @@ async fn act(io: &Io, mut action: GroupAction) -> Result<(), Failure> {
             send_change(peer, EGroup::Update(update), Failure::ChangeUnconfirmed).await?;
             writeln!(stdout(), "updated the group")?;
         }
-        GroupAction::Seek(args) => {
-            let mut seek = GroupSeek::new(args.target.group, args.from);
-            seek.lanes = args.lanes;
-            send_change(peer, EGroup::Seek(seek), Failure::ChangeUnconfirmed).await?;
-            writeln!(stdout(), "moved the group")?;
+        GroupAction::Seek(args) => seek(peer, args).await?,
+        GroupAction::Skip(SkipArgs { target, partition, sequence }) => {
+            let skip = EGroup::Skip {
+                group: target.group,
+                partition: PartitionId::new(partition),
+                sequence,
+            };
+            if send_change(peer, skip, Failure::ChangeUnconfirmed).await? == Value::Integer(0) {
+                return Err(Failure::NotWaiting);
+            }
+            writeln!(
+                stdout(),
+                "skipped the event at sequence {sequence} of partition {partition}"
+            )?;
         }
         GroupAction::Resume(args) => {
             send_change(peer, EGroup::Resume(args.group), Failure::ChangeUnconfirmed).await?;
             writeln!(stdout(), "ended the waits of the group")?;
         }
+    }
+    Ok(())
+}
+
+async fn seek(peer: &mut Peer, args: SeekArgs) -> Result<(), Failure> {
+    let mut seek = GroupSeek::new(args.target.group, args.from.flatten());
+    seek.start = args.from_time.map(GroupStart::Time).or(args.after.map(GroupStart::After));
+    (seek.lanes, seek.is_dry_run) = (args.lanes, true);
+    let preview = match send_change(peer, EGroup::Seek(seek.clone()), Failure::Peer).await {
+        Ok(reply) => Ok(SeekPreview::read(&reply)?),
+        // A seek can succeed without a preview, which needs a newer server and the leaders of all buckets.
+        Err(error @ (Failure::OldServer | Failure::Peer(PeerError::Refused { .. })))
+            if !args.dry_run =>
+        {
+            Err(error)
+        }
+        Err(error) => return Err(error),
+    };
+    if args.dry_run {
+        writeln!(stdout(), "dry run: the group was not moved")?;
+    } else {
+        seek.is_dry_run = false;
+        send_change(peer, EGroup::Seek(seek), Failure::ChangeUnconfirmed).await?;
+        writeln!(stdout(), "moved the group")?;
+    }
+    match preview {
+        Ok(preview) => print::seek(&preview, &mut stdout())?,
+        Err(error) => writeln!(
+            stderr(),
+            "warning: failed to count the dropped and repeated events: {}",
+            printable(&error.to_string())
+        )?,
     }
     Ok(())
 }
@@ -157,6 +204,14 @@ async fn send_change(
 ) -> Result<Value, Failure> {
     use ErrorCode::{InvalidArg, NoPerm, NotFound};
     ask(peer, command).await.map_err(|error| match error {
+        // This tool sends only valid syntax.
+        PeerError::Refused { text, .. }
+            if ["unknown option", "unknown subcommand", "invalid FROM"]
+                .iter()
+                .any(|it| text.starts_with(it)) =>
+        {
+            Failure::OldServer
+        }
         PeerError::Refused { code: InvalidArg | NoPerm | NotFound, .. } => error.into(),
         error => unconfirmed(error),
     })

@@ -22,7 +22,8 @@ impl Cursor {
         // A retry delivers only events that the main track has passed.
         assert_eq!(
             lease.batch.retry.is_some(),
-            lease.batch.end <= next,
+            lease.batch.end <= next
+                && (lease.batch.retry.is_some() || lease.skipped_end < lease.batch.end),
             "recomputed track: {self:?}"
         );
     }

@@ -1,4 +1,5 @@
 use super::*;
+use crate::base::limits::PARKED_MAX;
 
 const LEASE_MS: u64 = 10_000;
 
@@ -45,12 +46,12 @@ fn rereading_a_batch_is_a_failed_delivery_only_once_its_first_lease_period_has_e
 fn retrying_a_parked_stream_advances_its_position_but_not_the_main_position() {
     let mut cursor = Cursor::at(0);
     cursor.park(&Batch { end: 9, events: 9, ..Batch::default() }, "s", 2, 4, "why".into());
-    assert_eq!((cursor.position.next, cursor.retrying()), (5, None));
+    assert_eq!((cursor.position.next, cursor.retrying(at(0))), (5, None));
     cursor.position.advance(9);
     cursor.park_mut("s").unwrap().is_retrying = true;
     cursor
         .advance(&Batch { end: 7, events: 2, retry: Some(("s".into(), 4)), ..Batch::default() }, 7);
-    let (_, park) = cursor.retrying().unwrap();
+    let (_, park) = cursor.retrying(at(0)).unwrap();
     assert_eq!((park.position.next, park.version, cursor.position.next), (7, 4, 9));
 }
 
@@ -96,7 +97,7 @@ fn a_failed_revisit_changes_no_saved_park_and_lets_the_main_track_catch_up() {
     cursor.park(&Batch::default(), "b", 0, 1, "why".into());
     cursor.take_changed();
     assert!(cursor.revisit(at(0), Duration::ZERO));
-    assert_eq!(cursor.next_track(9).as_deref(), Some("a"));
+    assert_eq!(cursor.next_track(at(0), 9).as_deref(), Some("a"));
     let batch = Batch {
         first: Some(0),
         end: 1,
@@ -108,9 +109,9 @@ fn a_failed_revisit_changes_no_saved_park_and_lets_the_main_track_catch_up() {
     cursor.fail(&batch);
     let reason = cursor.gives_up(&batch, None).unwrap();
     cursor.park(&batch, "a", 0, 0, reason);
-    assert_eq!((cursor.take_changed().len(), cursor.next_track(9)), (0, None));
+    assert_eq!((cursor.take_changed().len(), cursor.next_track(at(0), 9)), (0, None));
     cursor.position.advance(9);
-    assert_eq!(cursor.next_track(20).as_deref(), Some("b"));
+    assert_eq!(cursor.next_track(at(0), 20).as_deref(), Some("b"));
 }
 
 #[test]
@@ -123,4 +124,15 @@ fn used_up_tries_park_a_stream_only_below_the_limit_of_parked_streams() {
         cursor.fail(&batch);
         assert_eq!(cursor.gives_up(&batch, NonZeroU32::new(1)).as_deref(), expected);
     }
+}
+
+#[test]
+fn an_unparked_stream_does_not_inherit_the_failure_of_a_later_event() {
+    let mut cursor = Cursor::at(0);
+    cursor.park(&Batch::default(), "a", 0, 0, String::new());
+    let batch = |first| Batch { first: Some(first), end: first + 1, events: 1, ..Batch::default() };
+    cursor.end_turn(&batch(2), false);
+    cursor.fail(&batch(2));
+    cursor.unpark("a");
+    assert_eq!(cursor.gives_up(&batch(1), NonZeroU32::new(1)), None);
 }
