@@ -350,9 +350,13 @@ impl Cursor {
     }
 
     /// Marks the next event of a track as done. A delivery of it stays valid, because its worker may still be running.
-    /// Returns false if the event lies beyond that delivery.
+    /// Returns false if the event lies beyond that delivery, or in a parked stream beyond the main position. Such a
+    /// stream could not be unparked before the main track has moved, which may be waiting for its room.
     pub(super) fn skip(&mut self, stream: &str, version: u64, sequence: u64) -> bool {
         let track = Some(stream).filter(|it| self.parks.contains_key(*it));
+        if track.is_some() && sequence >= self.position.next {
+            return false;
+        }
         if let Some(lease) = self.lease.as_mut().filter(|it| it.batch.stream() == track) {
             if sequence >= lease.batch.end {
                 return false;

@@ -123,7 +123,17 @@ impl Leader<'_> {
             let event = event.as_ref().filter(|it| self.is_pending(cursor, lane, &batch, it));
             end_if_skipped(cursor, delivery, Some(sequence))?;
             let event = event.ok_or_else(|| not_pending(cursor, &batch, delivery, sequence))?;
+            let is_reported = cursor.lacks_room();
             if !is_parked && !cursor.ask_for_room(sequence) {
+                if !is_reported {
+                    tracing::warn!(
+                        target: "sierradb_server::groups::finish",
+                        group = self.group.create.group.as_str(),
+                        partition = partition.get(),
+                        sequence,
+                        "failed to park a stream, because its partition has no room for another one and now waits; use `sierradb group retry` or `sierradb group skip`"
+                    );
+                }
                 return Err(Refusal::TooManyParked { partition, limit: LANE_PARKED_MAX.get() });
             }
             cursor.park(&batch, stream_of(event), event.stream_version, sequence, shorten(reason));

@@ -396,3 +396,12 @@ fn skip_leaves_the_delivery_with_its_worker_and_counts_no_failure_of_it() {
         assert_eq!(drain(&mut client), [1]);
     }
 }
+
+#[test]
+fn skip_does_not_move_a_parked_stream_ahead_of_its_lane() {
+    let (_server, mut client) = start("", "aba");
+    let batch = read(&mut client, "w").unwrap();
+    client.ok(&request("PARK", &batch, "0 why"));
+    assert_eq!(client.call("EGROUP SKIP g 0 0"), Value::Integer(1));
+    client.fails("EGROUP SKIP g 0 2", "INVALIDARG sequence 2 of partition 0 is not the next");
+}

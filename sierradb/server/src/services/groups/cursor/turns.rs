@@ -53,7 +53,7 @@ impl Cursor {
     }
 
     fn can_retry(&self, park: &Park, now: Mono) -> bool {
-        // A skip can move a stream's position ahead of the main position. Its retry then waits until the main position
+        // `RETRY … FROM` can move a stream's position ahead of the main position. Its retry then waits until the main position
         // has caught up, so that the skipped events are not delivered.
         (park.is_retrying || park.is_revisited)
             && park.position.next <= self.position.next

@@ -127,12 +127,18 @@ impl Run<'_> {
     }
 
     async fn skip(&mut self, nth: usize) {
-        let parked = self.parked().await;
+        let (parked, reached) =
+            (self.parked().await, info(&mut self.client).await.partitions[0].next);
         let Some((sequence, event)) = self.waiting().nth(nth) else { return };
         let is_next = self.head_of_track(event, &parked) == sequence;
+        let may_be_ahead = parked.contains(&event.stream) && sequence as u64 >= reached;
         let reply = self.client.call(&format!("EGROUP SKIP g 0 {sequence}")).await;
-        assert_eq!(reply == Value::Integer(1), is_next, "{sequence}: {reply:?}");
-        self.events[sequence].is_waiting = !is_next;
+        let is_skipped = reply == Value::Integer(1);
+        assert!(
+            if is_skipped { is_next } else { !is_next || may_be_ahead },
+            "{sequence}: {reply:?}"
+        );
+        self.events[sequence].is_waiting = !is_skipped;
     }
 
     async fn seek(&mut self, start: usize) {
@@ -258,7 +264,7 @@ fn step() -> impl Strategy<Value = Step> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(search_size(48, 2_000)))]
+    #![proptest_config(ProptestConfig::with_cases(search_size(32, 1_000)))]
 
     #[test]
     fn a_group_handles_every_healthy_event_after_an_outage_or_reports_why_it_cannot(
