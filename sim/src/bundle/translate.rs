@@ -4,7 +4,9 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use sierradb_protocol::command::{AllStart, EAllFiltered, EGroup, EWrite, Profile};
+use sierradb_protocol::command::{
+    AllStart, EAllFiltered, EGroup, EWrite, GroupCreate, GroupSeek, GroupStart, Profile,
+};
 use sierradb_protocol::{AnyCommand, Command, Cursor, Delivery, GroupName, PartitionId};
 
 use super::compare::acknowledged;
@@ -44,6 +46,10 @@ impl Translation {
                 return Err("repeats a write that is not in the record");
             }
             AnyCommand::EWrite(EWrite { after: Some(position), .. })
+            | AnyCommand::EGroup(
+                EGroup::Create(GroupCreate { start: Some(GroupStart::After(position)), .. })
+                | EGroup::Seek(GroupSeek { start: Some(GroupStart::After(position)), .. }),
+            )
             | AnyCommand::EAllFiltered(EAllFiltered {
                 start: Some(AllStart::Position(position)),
                 ..

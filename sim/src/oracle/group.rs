@@ -8,7 +8,7 @@
 mod replies;
 mod settings;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use sierradb_protocol::reply::ParkedStream;
@@ -53,6 +53,10 @@ struct Lease {
     duration_ms: u64,
     /// The end of the wait that a `FAIL` of this delivery has certainly begun, or 0.
     backoff_until_ms: u64,
+    /// The id of the event at which that wait has begun.
+    failed_id: u128,
+    /// The ids of all events.
+    all_ids: Vec<u128>,
     /// When the `READ`, or the last `ACK` that renewed the lease, was sent.
     renewed_ms: u64,
     /// When the worker first sent a request that may end or replace the lease.
@@ -116,6 +120,8 @@ pub struct GroupModel {
     acknowledged: BTreeMap<u128, u64>,
     /// For each stream, the version before which `EGROUP RETRY … FROM` may have skipped events.
     skipped: BTreeMap<Stream, u64>,
+    /// The ids of the events that `EGROUP SKIP` may have skipped.
+    skipped_ids: BTreeSet<u128>,
     /// Leases by lane and delivery number.
     leases: BTreeMap<(Lane, u64), Lease>,
     /// `EGROUP PARK` requests, keyed by the number of restores and recoveries so far, the partition and the delivery
@@ -172,9 +178,10 @@ impl GroupModel {
             || self.may_be_skipped(event)
     }
 
-    /// Returns whether a `RETRY … FROM` may have skipped `event`, even if the event is currently leased to a worker.
+    /// Returns whether `SKIP` or `RETRY … FROM` may have skipped `event`, even if the event is currently leased to a worker.
     pub fn may_be_skipped(&self, event: &Seen) -> bool {
-        self.skipped.get(&stream_of(event)).is_some_and(|it| event.version < *it)
+        self.skipped_ids.contains(&event.id)
+            || self.skipped.get(&stream_of(event)).is_some_and(|it| event.version < *it)
     }
 
     /// Records that `consumer` is sending an `EGROUP READ`, which may end the leases of its earlier deliveries.
@@ -208,6 +215,8 @@ impl GroupModel {
             renewed_ms: sent_ms,
             duration_ms: self.lease_ms,
             backoff_until_ms: 0,
+            failed_id: 0,
+            all_ids: batch.events.iter().map(|it| it.id).collect(),
             left_ms: None,
             was_ended: false,
             tries: 0,
@@ -333,6 +342,12 @@ impl GroupModel {
         }
         self.retries.push((stream, None));
         self.retries.len() - 1
+    }
+
+    /// Records that an operator is sending a `SKIP` of `event`, which also retries its stream if that is parked.
+    pub fn skipping(&mut self, event: &Seen) {
+        self.skipped_ids.insert(event.id);
+        self.retrying(Some(stream_of(event)), 0);
     }
 
     /// Records that the `RETRY` with this number has succeeded, so it cannot affect later parks.

@@ -39,6 +39,7 @@ pub(super) const BUGS: &[Mutant] = &[
     servers(1, "closed_reader_takes_batch", "a blocked READ takes a batch after its client has hung up", 60),
     servers(1, "waits_for_shortened_lease", "after a crash, a group waits only for its shortened lease", 200),
     servers(1, "seek_passes_parked", "SEEK FROM CURRENT drops the waiting events of parked streams", 100),
+    servers(1, "skip_drops_earlier_events", "SKIP also drops the waiting events before its own", 100),
     servers(1, "wait_checks_one_lane", "WAIT looks only at the first lane", 100),
     servers(1, "delay_tests_first_event", "DELAY holds back only the first event of a batch", 100),
 ];

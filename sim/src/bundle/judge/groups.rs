@@ -100,7 +100,11 @@ impl Judge {
 
     fn new_group(&self, create: &GroupCreate) -> Group {
         let mut model = GroupModel::new(create);
-        model.moved(Some(&self.starts(&create.from)), create.lanes);
+        let starts = match create.start {
+            Some(start) => model.starts_of(&self.ghost, self.partitions, start),
+            None => self.starts(&create.from),
+        };
+        model.moved(Some(&starts), create.lanes);
         Group { model, ..Group::default() }
     }
 
@@ -117,13 +121,14 @@ impl Judge {
 
     fn seek(&self, group: &mut Group, seek: &GroupSeek) {
         let model = &mut group.model;
-        model.moved(
-            seek.from.as_ref().map(|it| self.starts(it)).as_deref(),
-            seek.lanes.unwrap_or(model.lanes),
-        );
         if let Some(filter) = &seek.filter {
             model.wanted.filter = filter.clone();
         }
+        let starts = match seek.start {
+            Some(start) => Some(model.starts_of(&self.ghost, self.partitions, start)),
+            None => seek.from.as_ref().map(|it| self.starts(it)),
+        };
+        model.moved(starts.as_deref(), seek.lanes.unwrap_or(model.lanes));
         // The model does not know the positions that the group keeps, and these requests depend on them.
         group.is_lost = match &seek.from {
             Some(from) => matches!(from, FollowFrom::Map { default: None, .. }),
@@ -152,7 +157,11 @@ impl Judge {
                 group.model.updating(update);
                 None
             }
-            EGroup::Seek(seek) => {
+            EGroup::Skip { partition, sequence, .. } => {
+                group.model.skipping(self.ghost.events_from(partition.get(), *sequence).next()?);
+                None
+            }
+            EGroup::Seek(seek) if !seek.is_dry_run => {
                 self.seek(group, seek);
                 None
             }

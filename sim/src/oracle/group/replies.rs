@@ -2,11 +2,15 @@
 
 use std::collections::BTreeSet;
 
+use sierradb_io::Knob;
 use sierradb_protocol::reply::{GroupPartition, ParkedStream};
 
 use super::{Batch, GroupModel, Lease, Park, Stream, stream_of};
 use crate::oracle::ghost::Ghost;
 use crate::violation::{Checked, require};
+
+/// The server's limit of parked streams in a lane, which some runs lower.
+const PARKED_MAX: Knob<usize> = Knob::new("LANE_PARKED_MAX", 1_000, 2);
 
 impl GroupModel {
     /// Checks and records the `tries` of a batch that [`Self::delivered`] has accepted.
@@ -14,7 +18,13 @@ impl GroupModel {
     ///
     /// # Errors
     /// Fails if the earlier deliveries or the size of the batch contradict `tries`.
-    pub fn tried(&mut self, batch: &Batch, tries: u32, is_indivisible: bool) -> Checked {
+    pub fn tried(
+        &mut self,
+        ghost: &Ghost,
+        batch: &Batch,
+        tries: u32,
+        is_indivisible: bool,
+    ) -> Checked {
         let (lane, number) = batch.key();
         // A retried stream counts its failures separately from its partition.
         let first = batch.events.first().filter(|it| !self.may_be_retried(&stream_of(it)));
@@ -22,12 +32,18 @@ impl GroupModel {
         if let Some(lease) = self.leases.get_mut(&(lane, number)) {
             (lease.tries, lease.ids) = (tries, batch.events.iter().map(|it| it.id).collect());
         }
+        self.check_backoffs(batch)?;
         let count = batch.events.len();
         let place =
             || format!("delivery {number:#x} of {count} events in lane {lane:?} is try {tries}");
         // An event must fail alone before it is parked, which can take a second try.
         let max = self.max_tries.map_or(u32::MAX, |it| it.max(2));
-        require((1..=max).contains(&tries), "group", "tries-limit", place)?;
+        let may_be_full = || {
+            let others =
+                ghost.events_from(batch.partition, 0).filter(|it| it.stream != first.stream);
+            others.map(|it| &it.stream).collect::<BTreeSet<_>>().len() >= PARKED_MAX.get()
+        };
+        require(tries >= 1 && (tries <= max || may_be_full()), "group", "tries-limit", place)?;
         require(tries == 1 || count == 1 || is_indivisible, "group", "not-isolated", place)?;
 
         // Failures may be forgotten between epochs.

@@ -2,9 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use sierradb_protocol::command::{GroupCreate, GroupUpdate};
+use sierradb_protocol::command::{GroupCreate, GroupStart, GroupUpdate};
 
 use super::{Batch, GroupModel, SLACK_MS};
+use crate::history::Seen;
+use crate::oracle::ghost::Ghost;
 use crate::violation::{Checked, require};
 
 impl GroupModel {
@@ -43,6 +45,25 @@ impl GroupModel {
         }
     }
 
+    /// Returns the sequence at which `start` lies in each partition.
+    pub fn starts_of(&self, ghost: &Ghost, partitions: u16, start: GroupStart) -> Vec<u64> {
+        let is_before = |it: &&Seen| match start {
+            GroupStart::Time(ms) => {
+                it.timestamp_ns / 1_000_000 < ms
+                    || !self.wanted.passes(it)
+                    || ghost.removals.window().may_hide(it.position())
+            }
+            GroupStart::After(at) => {
+                (ghost.timeline().time_of(it.id), it.partition, it.sequence)
+                    <= (Some(at.time_ns), at.partition.get(), at.sequence)
+            }
+            other => unreachable!("the model does not know {other:?}"),
+        };
+        (0..partitions)
+            .map(|it| ghost.events_from(it, 0).take_while(is_before).count() as u64)
+            .collect()
+    }
+
     /// Records that a `SEEK` has succeeded, and that no worker has finished an event since. `None` is `FROM CURRENT`.
     pub fn moved(&mut self, starts: Option<&[u64]>, lanes: u8) {
         (self.lanes, self.held_from) = (lanes, None);
@@ -55,25 +76,37 @@ impl GroupModel {
         }
     }
 
-    /// Records that a `FAIL` of `batch` has succeeded, and asked for a wait until `until_ms`.
+    /// Records that a `FAIL` of `batch` at sequence `next` has succeeded, and asked for a wait until `until_ms`.
     ///
     /// # Errors
     /// Fails if the next delivery has already arrived too early.
-    pub fn failed(&mut self, batch: &Batch, until_ms: u64) -> Checked {
+    pub fn failed(&mut self, batch: &Batch, next: u64, until_ms: u64) -> Checked {
         let Some(lease) = self.leases.get_mut(&batch.key()) else { return Ok(()) };
         // The lane does not wait if the stream was parked instead.
         let has_tries_left = !lease.ids.is_empty() && Some(lease.tries) < self.max_tries;
         if !self.has_tries || has_tries_left {
             lease.backoff_until_ms = until_ms;
+            lease.failed_id =
+                batch.events.iter().find(|it| it.sequence >= next).map_or(0, |it| it.id);
         }
         self.check_backoffs(batch)
     }
 
-    /// Checks that no leader has ended the wait of a `FAIL` early in the lane of `batch`. Its successor may.
+    /// Checks that no leader has ended the wait of a `FAIL` early in the lane of `batch`. Its successor may. The
+    /// main track and each retried stream wait separately.
     pub(super) fn check_backoffs(&self, batch: &Batch) -> Checked {
         let leases = self.leases.range((batch.lane(), 0)..=(batch.lane(), u64::MAX));
-        leases.clone().zip(leases.skip(1)).try_for_each(|((old_key, old), (new_key, new))| {
-            let is_early = old_key.1 >> 32 == new_key.1 >> 32
+        let waits = leases
+            .clone()
+            .filter(|(_, it)| it.backoff_until_ms > 0 && !self.skipped_ids.contains(&it.failed_id));
+        let mut pairs = waits.flat_map(|old| {
+            leases.clone().filter(move |new| new.0 > old.0).map(move |new| (old, new))
+        });
+        pairs.try_for_each(|((old_key, old), (new_key, new))| {
+            let is_same_track =
+                new.all_ids.contains(&old.failed_id) || !(old.ids.is_empty() || new.ids.is_empty());
+            let is_early = is_same_track
+                && old_key.1 >> 32 == new_key.1 >> 32
                 && new.received_ms + SLACK_MS < old.backoff_until_ms;
             require(!is_early, "group", "retried-early", || format!("{new:?} follows {old:?}"))
         })

@@ -58,7 +58,7 @@ const ADMIN_FAMILIES: &str =
     "config ebackup ecluster eerase eerasure eretain etrim latency memory module slowlog";
 
 const ADMIN: &str = "acl|deluser acl|dryrun acl|getuser acl|list acl|load acl|log acl|save acl|setuser acl|share \
-                     acl|users client|kill client|list client|no-evict egroup|resume egroup|seek egroup|update";
+                     acl|users client|kill client|list client|no-evict egroup|resume egroup|seek egroup|skip egroup|update";
 
 /// The commands in `@fast`, in addition to every `HELP` subcommand.
 const FAST: &str = "acl|cat acl|whoami auth client|getname client|id client|info client|no-touch client|reply \
@@ -110,7 +110,7 @@ pub(super) fn grants(category: &str, name: &str) -> bool {
 
 /// Whether `name` was added to its command after 0.6.0.
 pub(super) fn is_new_subcommand(name: &str) -> bool {
-    is_listed("egroup|fail egroup|resume egroup|seek egroup|update", name)
+    is_listed("egroup|fail egroup|resume egroup|seek egroup|skip egroup|update", name)
 }
 
 fn is_listed(list: &str, name: &str) -> bool {

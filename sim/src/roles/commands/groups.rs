@@ -1,7 +1,7 @@
 //! Checks the format of replies to `EGROUP`. The `groups` role checks which events consumer groups deliver.
 
 use sierradb_protocol::command::EGroup;
-use sierradb_protocol::reply::{GroupBatch, GroupInfo, ParkedStream};
+use sierradb_protocol::reply::{GroupBatch, GroupInfo, ParkedStream, SeekPreview};
 use sierradb_protocol::{ErrorCode, Value};
 
 use super::client::{Client, Pending};
@@ -27,11 +27,15 @@ impl Client<'_> {
             }
             (EGroup::Delete(_), Value::Integer(0)) => true,
             _ if !self.seat.spec().has_groups() => false,
+            (EGroup::Seek(seek), _) if seek.is_dry_run => SeekPreview::read(value).is_ok(),
             (
                 EGroup::Create(_) | EGroup::Update(_) | EGroup::Seek(_) | EGroup::Resume(_),
                 Value::Simple(text),
             ) => text == "OK",
-            (EGroup::Delete(_) | EGroup::Wait { .. }, Value::Integer(0 | 1)) => true,
+            (
+                EGroup::Delete(_) | EGroup::Wait { .. } | EGroup::Skip { .. },
+                Value::Integer(0 | 1),
+            ) => true,
             (EGroup::Retry { .. }, Value::Integer(0..)) => true,
             (EGroup::Info(name), _) => {
                 GroupInfo::read(value).is_ok_and(|it| it.name == name.as_str())

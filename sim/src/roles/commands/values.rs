@@ -6,7 +6,7 @@ use sierradb_io::Prng;
 use sierradb_protocol::command::{Argument, ArgumentKind};
 use sierradb_protocol::id::default_partition_key;
 use sierradb_protocol::limits::TIMESTAMP_MAX_MS;
-use sierradb_protocol::{Cursor, PartitionId};
+use sierradb_protocol::{Cursor, PartitionId, Position};
 use uuid::Uuid;
 
 use super::log::{self, MS, Source};
@@ -352,6 +352,12 @@ impl<'a> Samples<'a> {
                 let name = String::from_utf8_lossy(&source.name()).into_owned();
                 self.sources.push(source);
                 format!("{name}={}", self.position(draw))
+            }
+            "position" => {
+                let (seen, ghost) = (self.stored(draw)?, self.seat.stage.world.ghost.borrow());
+                let (time_ns, partition) =
+                    (ghost.timeline().time_of(seen.id)?, PartitionId::new(seen.partition));
+                Position { time_ns, partition, sequence: seen.sequence }.to_string()
             }
             "cursor" => self.cursor(draw).to_string(),
             "prefix" => pick(draw, &["", "k", "k0", "k1-s0", "app", "s", "none"]).to_owned(),

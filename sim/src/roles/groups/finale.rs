@@ -117,12 +117,19 @@ impl Client<'_> {
         }
         // `SEEK` writes the same note as `CREATE`, but must not bring the group back.
         let seek = "FROM MAP 0=0 DEFAULT 0 NAME a TAG b OR PREFIX c SINCE 1 NOPAYLOAD";
-        for (subcommand, arguments) in
-            [("DELETE", ""), ("SEEK", seek), ("SEEK", "FROM LATEST ALL"), ("INFO", "")]
-        {
+        let after = format!("FROM AFTER {}", "0".repeat(36));
+        for (subcommand, arguments) in [
+            ("DELETE", ""),
+            ("SEEK", seek),
+            ("SEEK", "FROM LATEST ALL"),
+            ("SEEK", &after),
+            ("CREATE", &after),
+            ("INFO", ""),
+        ] {
             match (subcommand, self.ask(subcommand, arguments).await?) {
                 (_, None) => return Ok(false),
                 ("DELETE", Some(Value::Integer(1)))
+                | ("CREATE", Some(Value::Error { code: ErrorCode::InvalidArg, .. }))
                 | ("SEEK" | "INFO", Some(Value::Error { code: ErrorCode::NotFound, .. })) => {}
                 (_, Some(reply)) => unexpected(subcommand, &reply)?,
             }

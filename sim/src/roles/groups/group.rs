@@ -103,6 +103,7 @@ impl<'a> Group<'a> {
                 ("LATEST".to_owned(), (0..world.partitions).map(floor).collect())
             }
             1 => (format!("MAP 0={} DEFAULT 0", floor(0)), vec![floor(0)]),
+            2 => ("TIME 0".to_owned(), Vec::new()),
             _ => ("0".to_owned(), Vec::new()),
         };
         let (lease_ms, tries) =

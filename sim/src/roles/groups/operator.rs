@@ -19,7 +19,7 @@ impl Client<'_> {
                 self.seat.append(link, pick(draw, &[0, 0, 1]), pick(draw, &[0, 0, 1])).await?;
             }
         }
-        match draw.below(13) {
+        match draw.below(14) {
             0..4 => match self.parked().await?.as_deref().and_then(|it| draw.pick(it)) {
                 Some(_) if draw.chance(1, 6) => self.retry(None, None).await,
                 Some(it) => {
@@ -27,9 +27,13 @@ impl Client<'_> {
                 }
                 None => Ok(()),
             },
-            4..8 => self.wait_for_any(draw).await,
+            4..8 => match self.pick_pending(draw) {
+                Some(place) => self.wait(place, pick(draw, &[0, 0, 500])).await.map(drop),
+                None => Ok(()),
+            },
             8 => self.info().await.map(drop),
             12 => self.change(draw).await,
+            13 => self.skip(draw).await,
             _ => {
                 self.transfer(draw).await;
                 Ok(())
@@ -144,8 +148,25 @@ impl Client<'_> {
         Ok(())
     }
 
-    /// Sends `EGROUP WAIT` for one of the earliest events that the group has not processed.
-    async fn wait_for_any(&mut self, draw: &mut Prng) -> Checked {
+    /// Sends `EGROUP SKIP` for a waiting event, which need not be the next one. The model notices if others are lost.
+    async fn skip(&mut self, draw: &mut Prng) -> Checked {
+        let Some((partition, sequence)) = self.pick_pending(draw) else { return Ok(()) };
+        if let Some(event) =
+            self.seat.stage.world.ghost.borrow().events_from(partition, sequence).next()
+        {
+            self.group.model.borrow_mut().skipping(event);
+        }
+        match self.ask("SKIP", &format!("{partition} {sequence}")).await? {
+            Some(Value::Integer(1)) => self.seat.stage.count("groups: skips"),
+            Some(Value::Error { text, .. }) if text.contains("is not the next event") => {}
+            Some(Value::Integer(0)) | None => {}
+            Some(reply) => unexpected("SKIP", &reply)?,
+        }
+        Ok(())
+    }
+
+    /// Returns the partition and sequence of one of the earliest events that the group has not processed.
+    fn pick_pending(&self, draw: &mut Prng) -> Option<(u16, u64)> {
         let floors = self.seat.floors();
         let pending: Vec<(u16, u64)> = {
             let (ghost, model) = (self.seat.stage.world.ghost.borrow(), self.group.model.borrow());
@@ -158,8 +179,7 @@ impl Client<'_> {
             };
             (0..).zip(floors).flat_map(of_partition).collect()
         };
-        let Some(place) = draw.pick(&pending) else { return Ok(()) };
-        self.wait(*place, pick(draw, &[0, 0, 500])).await.map(drop)
+        draw.pick(&pending).copied()
     }
 
     /// Sends `EGROUP WAIT` and returns whether the group has processed the event, or `None` if the request failed.

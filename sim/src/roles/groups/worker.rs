@@ -85,7 +85,7 @@ impl Client<'_> {
         world.advance()?;
         let mut model = self.group.model.borrow_mut();
         model.delivered(&world.ghost.borrow(), &batch, &self.consumer, sent_ms)?;
-        model.tried(&batch, tries, is_indivisible)?;
+        model.tried(&world.ghost.borrow(), &batch, tries, is_indivisible)?;
         if options == WHOLE {
             model.check_whole(&world.ghost.borrow(), &batch)?;
         }
@@ -146,7 +146,7 @@ impl Client<'_> {
         };
         for _ in 0..draw.between(1, 2) {
             if self.send_finish("FAIL", batch, next, &format!("{failed} {delay_ms}"), draw).await? {
-                self.group.model.borrow_mut().failed(batch, sent_ms + delay_ms)?;
+                self.group.model.borrow_mut().failed(batch, next, sent_ms + delay_ms)?;
                 self.seat.stage.count("groups: failures");
             }
         }

@@ -55,6 +55,7 @@ impl Values for Arguments {
             ("start_version" | "start_sequence", _) => "-",
             ("end_version" | "end_sequence", _) => "+",
             ("version", ArgumentKind::String) => "exists",
+            ("position", ArgumentKind::String) => "000000000000000000000000000000000000",
             ("protover", _) => "3",
             ("node" | "client_id", _) => "60000",
             (_, ArgumentKind::UnixTime) => "1729247400000",
