@@ -1,6 +1,6 @@
 //! The memory limit of this process, and the share of it that each cache gets by default.
 
-use std::path::Path;
+use std::path::{Component, Path};
 
 use sierradb::limits::DEFAULT_STREAM_CACHE_BYTES;
 
@@ -72,8 +72,20 @@ pub(super) fn detect(read: &dyn Fn(&Path) -> Option<String>) -> Option<u64> {
     let machine =
         number_after(&text("/proc/meminfo"), "MemTotal:").map(|kib| kib.saturating_mul(1024));
     let (groups, mounts) = (text("/proc/self/cgroup"), text("/proc/self/mountinfo"));
-    let limits = mounts.lines().filter_map(|mount| cgroup_limit(mount, &groups, read));
+    let limits = mounts.lines().enumerate().filter_map(|(nth, mount)| {
+        // A later mount at or below the same directory shows the files of another cgroup.
+        let own = mount_point(mount)?;
+        let later = || mounts.lines().skip(nth + 1).filter_map(mount_point);
+        let is_hidden = |file: &Path| {
+            later().any(|it| Path::new(&it).starts_with(&own) && file.starts_with(&it))
+        };
+        cgroup_limit(mount, &groups, &|file| read(file).filter(|_| !is_hidden(file)))
+    });
     limits.chain(machine).min()
+}
+
+fn mount_point(mount: &str) -> Option<String> {
+    mount.split(' ').nth(4).map(unescape_mount_path)
 }
 
 /// Returns the lowest memory limit of this process's cgroup and its ancestors under one mount. `mount` is a line of
@@ -96,7 +108,13 @@ fn cgroup_limit(mount: &str, groups: &str, read: &dyn Fn(&Path) -> Option<String
     })?;
     // Strip the mount's root from the cgroup path. In a container, the path may start at the host's root, although only
     // the container's own subtree is mounted.
-    let own = mount_point.join(Path::new(group).strip_prefix(root).unwrap_or(Path::new("")));
+    let is_parent = |part: Component<'_>| part == Component::ParentDir;
+    let own = match Path::new(group).strip_prefix(&root) {
+        Ok(below) if !below.components().any(is_parent) => mount_point.join(below),
+        // In a cgroup namespace, a root such as `/../..` is an ancestor.
+        Err(_) if Path::new(&root).components().skip(1).all(is_parent) => mount_point.to_owned(),
+        Ok(_) | Err(_) => return None,
+    };
     // With cgroup v1, `memory.stat` also reflects the limits of parent cgroups that a container cannot see.
     let files = match is_v2 {
         true => [("memory.max", ""), ("memory.high", "")],
@@ -154,6 +172,21 @@ mod tests {
         assert_eq!(detected(groups, mounts, &[none]), Some(8_192_000));
         let stat = ("/sys/fs/cgroup/memory/memory.stat", "rss 1\nhierarchical_memory_limit 7000\n");
         assert_eq!(detected(groups, mounts, &[none, stat]), Some(7_000));
+    }
+
+    #[test]
+    fn the_limit_of_another_mounted_cgroup_is_ignored() {
+        let files = [("/sys/fs/cgroup/db/memory.max", "5000\n"), ("/mnt/memory.max", "1000\n")];
+        let with = |mount| {
+            detected("0::/db\n", &format!("{V2}31 24 0:26 {mount} rw - cgroup2 none rw\n"), &files)
+        };
+        for mount in ["/other /mnt", "/db2 /mnt", "/db/child /mnt", "/../other /mnt"] {
+            assert_eq!(with(mount), Some(5_000), "{mount}");
+        }
+        assert_eq!(with("/.. /mnt"), Some(1_000), "an ancestor counts");
+        assert_eq!(with("/other /sys/fs/cgroup/db"), Some(8_192_000), "the own cgroup is hidden");
+        let namespace = [("/sys/fs/cgroup/memory.max", "1000\n")];
+        assert_eq!(detected("0::/../db\n", V2, &namespace), Some(8_192_000));
     }
 
     #[test]
