@@ -63,6 +63,12 @@ impl Io {
         self
     }
 
+    /// Replaces the spawner.
+    pub(crate) fn with_spawner(mut self, spawner: Arc<dyn Spawner>) -> Self {
+        self.spawner = spawner;
+        self
+    }
+
     /// Returns the file system.
     pub fn disk(&self) -> &dyn Disk {
         self.disk.as_ref()

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::sync::Arc;
 
-use crate::Fut;
+use crate::{Fut, Io};
 
 /// A cloneable shutdown signal, which is cancelled once and awaited by many tasks.
 pub type Shutdown = tokio_util::sync::CancellationToken;
@@ -58,6 +58,11 @@ pub trait Spawner: Send + Sync {
     /// blocking the runtime's thread.
     fn apart(&self, body: Fut<'static, ()>) -> Fut<'static, ()> {
         self.beside(body)
+    }
+
+    /// Returns a variant of `io` whose tasks, sockets and timers keep running while a `syncing` task blocks its thread.
+    fn isolated(&self, io: &Io) -> Io {
+        io.clone()
     }
 }
 

@@ -16,7 +16,8 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::compute_thread::Beside;
 use super::inline_tasks::{Nearby, Pace};
-use crate::{Fut, Spawner, Task, TaskControl, TaskName};
+use super::{OsClock, OsNet};
+use crate::{Fut, Io, Spawner, Task, TaskControl, TaskName};
 
 thread_local! {
     /// Whether this thread may block on the disk now, although it runs futures.
@@ -208,6 +209,17 @@ impl Spawner for OsSpawner {
 
     fn apart(&self, body: Fut<'static, ()>) -> Fut<'static, ()> {
         if self.nearby.is_some() { self.beside.run_there(body) } else { body }
+    }
+
+    fn isolated(&self, io: &Io) -> Io {
+        if self.nearby.is_none() {
+            return io.clone();
+        }
+        let home = Arc::<Home>::default();
+        io.clone()
+            .with_net(Arc::new(OsNet::new(Arc::clone(&home))))
+            .with_clock(Arc::new(OsClock::new(Arc::clone(&home))))
+            .with_spawner(Arc::new(Self::new(home, self.on_panic, Syncs::OnThreads)))
     }
 }
 

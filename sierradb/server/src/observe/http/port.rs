@@ -48,6 +48,8 @@ struct Site {
 
 impl HttpPort {
     pub(crate) async fn open(io: &Io, address: &str) -> Result<Self, StartError> {
+        // A stalled sync can block the only worker, and a probe without an answer would get the server killed.
+        let io = &io.spawner().isolated(io);
         let bound = io.net().bind(resolve(io, address).await?).await;
         let listener =
             bound.map_err(|source| StartError::Listen { address: address.to_owned(), source })?;

@@ -1,4 +1,4 @@
-//! Tests a multi-threaded server, which the single-threaded simulator cannot cover.
+//! Tests the threads of a server, which the single-threaded simulator cannot cover.
 
 use sierradb_protocol::Value;
 
@@ -46,4 +46,24 @@ fn writers_and_subscribers_are_woken_across_threads() {
         }
     });
     assert_eq!(integer(&server.resp3().call("DBSIZE")), i64::try_from(WRITERS * PIPELINE).unwrap());
+}
+
+#[cfg(feature = "http")]
+#[test]
+fn probes_are_answered_while_the_only_worker_is_blocked() {
+    use sierradb_io::os::{OsOptions, Syncs};
+
+    let (dir, http) = (crate::process::TestDir::new(), crate::ports::address());
+    let worker = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let options = OsOptions { syncs: Syncs::AmongTasks, ..OsOptions::default() };
+    let io = sierradb_io::Io::os_on(worker.handle().clone(), options);
+    let settings = format!("http.address = '{http}'");
+    let server = worker.block_on(crate::wire::harness::launch_on(io, &dir, &settings));
+    // The worker does not run outside `block_on`, just as during a stalled sync.
+    for path in ["/livez", "/readyz", "/metrics"] {
+        let mut probe = Client::connect(http);
+        probe.raw(format!("GET {path} HTTP/1.1\r\nHost: test\r\n\r\n").as_bytes());
+        probe.expect_bytes(b"HTTP/1.1 200 OK");
+    }
+    worker.block_on(server.stop());
 }
