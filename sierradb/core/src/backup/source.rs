@@ -78,7 +78,7 @@ impl Database {
             let sealed = segments.sealed.iter().map(|it| (&it.file, it.index.footer().used_len));
             let live = segments.live.iter().map(|it| (&it.file, it.used_len));
             let found = live.chain(sealed).find(|(file, _)| file.number == number);
-            found.map(|(file, end)| (Arc::clone(&file.raw), end))
+            found.map(|(file, end)| (Arc::clone(file), end))
         };
         let (place, found) = match stretch(place.segment) {
             Some((_, end)) if end == place.offset => {
@@ -88,7 +88,8 @@ impl Database {
         };
         let (file, end) = found.ok_or_else(|| place.lacks("the log ends before this position"))?;
         bucket.load_removals().await?;
-        let frames = read_frames(file.as_ref(), place, end).await?;
+        let frames =
+            read_reserved(file.raw.as_ref(), place, end, |len| file.data.reserve(len)).await?;
         Ok(Frames { bytes: bucket.stored_without_erased(frames.bytes), ..frames })
     }
 
@@ -139,6 +140,16 @@ pub(super) async fn read_frames(
     place: LogPlace,
     end: u64,
 ) -> Result<Frames, BackupError> {
+    read_reserved(file, place, end, |_| async {}).await
+}
+
+/// Like [`read_frames`], but holds the result of `reserve` while it reads a frame that exceeds the usual size of a read.
+async fn read_reserved<F: Future>(
+    file: &dyn File,
+    place: LogPlace,
+    end: u64,
+    reserve: impl FnOnce(usize) -> F,
+) -> Result<Frames, BackupError> {
     let left = usize::try_from(end.saturating_sub(place.offset)).unwrap_or(usize::MAX);
     if left == 0 {
         return Err(place.lacks("the log ends before this position"));
@@ -149,6 +160,8 @@ pub(super) async fn read_frames(
         return Err(place.lacks(format!("found entry {} instead", first.index)));
     }
     if len_of(&first) > bytes.len() {
+        drop(bytes);
+        let _memory = reserve(len_of(&first)).await;
         bytes = read(file, place.offset, left.min(len_of(&first))).await?;
     }
     let mut len = len_of(&sound(&bytes, 0).map_err(|cause| place.lacks(cause))?);

@@ -42,6 +42,12 @@ pub struct EventRecord {
 /// The fixed overhead per event, in bytes, that read size limits add to the event's variable-length fields.
 const FIXED_LEN: usize = 136;
 
+/// A record shares a buffer up to this size. A small event is copied out of a larger one, so as not to keep it alive.
+const SHARED_BUFFER_MAX_BYTES: usize = 128 << 10;
+
+/// An event above this size is never copied, so that its readers share one buffer.
+const COPIED_EVENT_MAX_BYTES: usize = 512 << 10;
+
 impl EventRecord {
     /// The size that counts against [`ReadRange::max_bytes`]. It includes ids, names and tags, but no protocol framing.
     pub fn data_len(&self) -> usize {
@@ -115,9 +121,26 @@ impl EventRef<'_> {
         parts.iter().fold(FIXED_LEN + self.extensions.len(), |sum, part| sum + part.len())
     }
 
-    /// Returns an owned event. Its bytes are shared, not copied.
+    /// Returns an owned event. Its bytes are shared, unless they are a small part of a large transaction.
     pub fn to_record(&self) -> EventRecord {
-        let part = |part: &[u8]| self.body.slice_ref(part);
+        if self.body.len() > SHARED_BUFFER_MAX_BYTES && self.data_len() < self.body.len() / 2 {
+            return self.to_detached_record();
+        }
+        self.record_with(|part| self.body.slice_ref(part))
+    }
+
+    /// Returns an owned event that keeps the read buffer alive only if the event itself is large.
+    pub(crate) fn to_detached_record(self) -> EventRecord {
+        if self.data_len() > COPIED_EVENT_MAX_BYTES {
+            return self.record_with(|part| self.body.slice_ref(part));
+        }
+        let parts = [self.stream_id, self.event_name, self.metadata, self.payload, self.extensions];
+        let mut joined = Bytes::from(parts.concat());
+        self.record_with(|part| joined.split_to(part.len()))
+    }
+
+    /// Builds a record, and calls `part` for its byte fields in the order of their declaration.
+    fn record_with(&self, mut part: impl FnMut(&[u8]) -> Bytes) -> EventRecord {
         EventRecord {
             event_id: self.event_id,
             partition_key: self.partition_key,

@@ -117,28 +117,11 @@ impl Search {
 
     /// Copies `event` into an owned search result, without the payload if the filter omits payloads.
     ///
-    /// The bytes are copied rather than shared, so that a few small results do not keep whole cache blocks in memory.
+    /// Small events are copied rather than shared, so that a few small results do not keep whole cache blocks in memory.
     #[doc(hidden)]
     pub fn record(&self, event: &EventRef<'_>) -> EventRecord {
         let payload: &[u8] = if self.filter().omits_payload { &[] } else { event.payload };
-        let parts = [event.stream_id, event.event_name, event.metadata, payload, event.extensions];
-        let mut joined = bytes::Bytes::from(parts.concat());
-        let [stream_id, event_name, metadata, payload, extensions] =
-            parts.map(|part| joined.split_to(part.len()));
-        EventRecord {
-            event_id: event.event_id,
-            partition_key: event.partition_key,
-            partition_id: event.partition_id,
-            transaction_id: event.transaction_id,
-            partition_sequence: event.partition_sequence,
-            stream_version: event.stream_version,
-            timestamp_ns: event.timestamp_ns,
-            stream_id,
-            event_name,
-            metadata,
-            payload,
-            extensions,
-        }
+        EventRef { payload, ..*event }.to_detached_record()
     }
 }
 

@@ -23,7 +23,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use sierradb_io::{Map, map};
-use tokio::sync::{Semaphore, oneshot};
+use tokio::sync::{Semaphore, SemaphorePermit, oneshot};
 
 use super::clock::{Clock, ENTRY_OVERHEAD};
 use super::opened::OpenedFrames;
@@ -34,6 +34,9 @@ use crate::base::limits::{DEFAULT_BLOCK_BYTES, DEFAULT_CACHE_BYTES};
 const MIN_BLOCKS_PER_SHARD: u64 = 4;
 /// When a shard is full, it caches only one in this many of the blocks passed to `BlockCache::offer`.
 const OFFERS_PER_ADMISSION: u64 = 16;
+/// Long reads in progress may take half of the cache's capacity, but at least this much. Further ones wait.
+const LONG_READS_MIN_BYTES: u64 = 16 << 20;
+
 /// Block sizes are multiples of this, the page size of an `.idx` file.
 const BLOCK_ALIGN: usize = 4096;
 /// Odd constants that spread file ids and block numbers over shards.
@@ -96,6 +99,8 @@ pub(crate) struct BlockCache {
     pub(super) opened: OpenedFrames,
     /// Limits concurrent long reads that bypass the cache. A read allocates its buffer only once it has a permit.
     pub(super) long_reads: Semaphore,
+    /// The bytes that one permit of `long_reads` stands for.
+    long_read_permit_bytes: u64,
 }
 
 impl BlockCache {
@@ -111,7 +116,16 @@ impl BlockCache {
         let (next_file, long_reads) = (AtomicU64::new(0), Semaphore::new(LONG_READS.get()));
         let (epoch, opened) =
             (AtomicU64::new(0), OpenedFrames::beside_cache(options.capacity_bytes));
-        Self { shards, block_len, next_file, epoch, opened, long_reads }
+        let long_read_permit_bytes =
+            (options.capacity_bytes / 2).max(LONG_READS_MIN_BYTES) / LONG_READS.get() as u64;
+        Self { shards, block_len, next_file, epoch, opened, long_reads, long_read_permit_bytes }
+    }
+
+    /// Waits until there is memory for a long read. One that exceeds the whole budget runs alone.
+    pub(super) async fn reserve_long_read(&self, len: usize) -> Option<SemaphorePermit<'_>> {
+        let permits =
+            (len as u64).div_ceil(self.long_read_permit_bytes).min(LONG_READS.get() as u64);
+        self.long_reads.acquire_many(u32::try_from(permits).ok()?).await.ok()
     }
 
     /// Length of every block but the last of a file.

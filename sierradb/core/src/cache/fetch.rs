@@ -18,6 +18,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::{Buf, Bytes, BytesMut};
 use sierradb_io::{DiskError, File};
+use tokio::sync::SemaphorePermit;
 
 use super::block_cache::{BlockCache, BlockKey, Entered, FileId};
 use super::decoded::DecodedRead;
@@ -195,6 +196,12 @@ impl CachedFile {
         self.cache.opened.keep((self.id, offset), opened);
     }
 
+    /// Reserves memory for a read of `len` bytes, if it is too long for the block cache. The caller must not wait for
+    /// another reservation while it holds this one.
+    pub(crate) async fn reserve(&self, len: usize) -> Option<SemaphorePermit<'_>> {
+        if len > MAX_CACHED_RANGE.get() { self.cache.reserve_long_read(len).await } else { None }
+    }
+
     /// Reads `len` bytes at `offset`, or fewer at the end of the file.
     ///
     /// # Errors
@@ -203,8 +210,6 @@ impl CachedFile {
         let span = Span::new(offset, len, self.cache.block_len())
             .filter(|span| len <= MAX_CACHED_RANGE.get() && self.is_stable(span.last));
         let Some(span) = span else {
-            let is_long = len > MAX_CACHED_RANGE.get();
-            let _place = if is_long { self.cache.long_reads.acquire().await.ok() } else { None };
             return read(self.file.as_ref(), offset, len).await;
         };
         if span.first == span.last {
@@ -473,16 +478,15 @@ mod tests {
 
     #[test]
     fn concurrent_long_reads_are_limited() {
-        let mut file = MemFile::new(content(MAX_CACHED_RANGE.get() + 9));
-        file.gate = Some(Notify::new());
-        file.cold.store(true, SeqCst);
-        let (file, cached) = open(file, u64::MAX);
-        let mut waiting: Vec<_> = (0..=LONG_READS.get())
-            .map(|_| Box::pin(cached.get(0, MAX_CACHED_RANGE.get() + 1)))
-            .collect();
-        assert!(waiting.iter_mut().all(|read| read.as_mut().now_or_never().is_none()));
-        assert_eq!((cached.cache.long_reads.available_permits(), file.reads()), (0, 0));
-        drop(waiting);
+        let (_, cached) = open(MemFile::new(content(9)), u64::MAX);
+        let reserve = |len| cached.reserve(len).now_or_never();
+        let long = MAX_CACHED_RANGE.get() + 1;
+        let held: Vec<_> = (0..LONG_READS.get()).map(|_| reserve(long).unwrap()).collect();
+        assert!(reserve(long).is_none() && reserve(long - 1).is_some());
+        drop(held);
+        let huge = reserve(1 << 30).expect("a read above the budget runs alone");
+        assert!(reserve(long).is_none());
+        drop(huge);
         assert_eq!(cached.cache.long_reads.available_permits(), LONG_READS.get());
     }
 

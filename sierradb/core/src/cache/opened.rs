@@ -1,4 +1,4 @@
-//! A cache of parsed ("opened") frames that hold many events.
+//! A cache of parsed ("opened") frames that are long or hold many events. All readers share them.
 //!
 //! A frame is verified as a whole, and finding one of its events means scanning all earlier ones. Readers that page
 //! through a transaction, or read one of its many streams, would repeat that work and take quadratic time. A
@@ -32,10 +32,10 @@ use crate::segment::frame::{Frame, FrameHeader};
 const NUMBER_BITS: u32 = u16::BITS;
 
 /// Returns true if a frame should be cached in parsed form. That applies to frames with at least `LARGE_FRAME_EVENTS`
-/// events, and to multi-event frames that are too long for the block cache.
+/// events, and to frames that are too long for the block cache.
 pub(crate) fn is_large(header: &FrameHeader) -> bool {
     let is_long = usize::try_from(header.body_len).is_ok_and(|len| len > MAX_CACHED_RANGE.get());
-    header.event_count >= LARGE_FRAME_EVENTS.get() || (header.event_count > 1 && is_long)
+    header.event_count >= LARGE_FRAME_EVENTS.get() || is_long
 }
 
 /// A verified frame. A large frame (`Opened`) comes with lookup tables for its events.

@@ -493,11 +493,16 @@ impl SegmentSet {
         let header = self.bytes(file, offset, FRAME_HEADER_LEN).await?;
         let header = self.bugs.frame.decode_header(&header);
         let header = header.map_err(|error| self.frame_error(file, offset, &error))?;
-        if let Some(opened) = is_large(&header).then(|| file.data.opened(offset, &header)).flatten()
-        {
+        let cached = || is_large(&header).then(|| file.data.opened(offset, &header)).flatten();
+        if let Some(opened) = cached() {
             return Ok(ReadFrame::Opened(opened));
         }
         let len = usize::try_from(header.frame_len()).unwrap_or(usize::MAX);
+        let memory = file.data.reserve(len).await;
+        // Another reader may have loaded the frame during the wait.
+        if let Some(opened) = memory.as_ref().and_then(|_| cached()) {
+            return Ok(ReadFrame::Opened(opened));
+        }
         let bytes = match file.data.try_get(offset, len) {
             Some(bytes) => bytes,
             None => self.bytes(file, offset, len).await?,

@@ -186,7 +186,8 @@ impl EventVisitor for Collector<'_> {
             self.matches
                 .append_times_ns
                 .push(append_time_of_body(event.body).expect("the frame was decoded"));
-            self.is_full = self.matches.events.len() >= self.range.max_events;
+            self.is_full = self.matches.events.len() >= self.range.max_events
+                || self.bytes >= self.range.max_bytes;
         }
         self.matches.next = event.partition_sequence + 1;
     }

@@ -135,7 +135,8 @@ impl<'a> Outlet<'a> {
         self.turn_bytes = self.turn_bytes.saturating_add(bytes);
         self.events += 1;
         self.last = Some((event.stream_version, event.partition_sequence));
-        self.is_full = self.events >= self.range.max_events;
+        // Stopping at the byte limit saves loading the next frame, which may be large.
+        self.is_full = self.events >= self.range.max_events || self.bytes >= self.range.max_bytes;
     }
 
     /// Delivers the events of `window` from the stream cache `entry` to the visitor, until the scan reaches a limit.
