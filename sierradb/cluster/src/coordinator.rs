@@ -19,6 +19,7 @@ use crate::membership::ids::index_of;
 use crate::membership::table::Row;
 use crate::message::rpc::Content;
 use crate::node::{Node, Shared};
+use crate::read::large::SMALL_REPLY_BYTES;
 use crate::replication::handle::ReplicaHandle;
 use crate::rpc::calls::CallId;
 
@@ -137,6 +138,13 @@ pub(crate) fn answer(shared: &Arc<Shared>, id: CallId, request: Bytes) {
             Some(coordinator) => Some(coordinator.answer(request).await),
             None => None,
         };
-        node.calls.answer(id, Content::Coordinated(reply));
+        // A full batch of ordinary events is below this size. A larger reply that has no slot counts as lost, so the
+        // caller repeats its request.
+        let is_large = reply.as_ref().is_some_and(|it| it.len() > 4 * SMALL_REPLY_BYTES);
+        let slot = is_large
+            .then(|| node.read_permits.large_replies(id.peer).try_acquire_owned().ok())
+            .flatten();
+        let reply = reply.filter(|_| !is_large || slot.is_some());
+        node.calls.answer_holding(id, Content::Coordinated(reply), slot);
     });
 }

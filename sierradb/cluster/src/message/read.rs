@@ -103,6 +103,22 @@ pub(crate) enum ReadReply {
     },
 }
 
+impl ReadReply {
+    /// Returns the bytes of the payloads, metadata and extensions in the reply.
+    pub(crate) fn content_bytes(&self) -> usize {
+        let len = |it: &Event| it.payload.len() + it.metadata.len() + it.extensions.len();
+        match self {
+            Self::Events { events, .. } => events.iter().map(len).sum(),
+            Self::Timed(events)
+            | Self::Matches(WireMatches { events, .. })
+            | Self::CountedMatches { matches: WireMatches { events, .. }, .. } => {
+                events.iter().map(|(_, event)| len(event)).sum()
+            }
+            Self::Position(_) | Self::Failed(_) | Self::NotNow => 0,
+        }
+    }
+}
+
 /// The wire form of `Matches`, without `scanned_bytes`. Each event is paired with its append time.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) struct WireMatches {

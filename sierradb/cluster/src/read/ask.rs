@@ -15,6 +15,7 @@ use crate::limits::{CALL_TIMEOUT, LEADER_WAIT};
 use crate::message::read::{Question, ReadReply};
 use crate::message::rpc::Content;
 use crate::node::{Node, Shared};
+use crate::read::large::SMALL_REPLY_BYTES;
 use crate::read::{filtered, pieces};
 use crate::rpc::calls::CallId;
 
@@ -299,7 +300,7 @@ impl Shared {
     ) -> Option<ReadReply> {
         let bucket_id = partition.get() % self.database.bucket_count();
         self.io.mark(site!("read.elsewhere"));
-        let deadline = self.io.clock().now() + self.append_timeout;
+        let (began, mut turn) = (self.io.clock().now(), None);
         let (mut unable, mut failed) = (Vec::new(), None);
         loop {
             // Look up the voters on every pass, since the bucket's replicas may move. Ask the leader first: it is
@@ -316,6 +317,9 @@ impl Shared {
                     }
                     Some(ReadReply::NotNow) | None => open.push(node),
                     Some(found) => {
+                        if found.content_bytes() > SMALL_REPLY_BYTES {
+                            self.read_permits.record_large_reply(bucket_id, self.io.clock().now());
+                        }
                         self.record_remote_read(partition);
                         return Some(found);
                     }
@@ -324,8 +328,9 @@ impl Shared {
             if open.is_empty() {
                 return failed;
             }
-            if self.io.clock().now() >= deadline {
-                return None;
+            self.time_left(bucket_id, began)?;
+            if turn.is_none() && self.read_permits.last_large_reply(bucket_id) > Some(began) {
+                turn = Some(Box::pin(self.wait_to_retry(bucket_id, began)).await?);
             }
             self.io.sleep(LEADER_WAIT / 10).await;
         }
@@ -394,7 +399,7 @@ impl Shared {
     }
 
     /// Runs a forwarded read locally. It is never forwarded again.
-    async fn find(&self, question: Question) -> Result<ReadReply, ReadError> {
+    pub(super) async fn find(&self, question: Question) -> Result<ReadReply, ReadError> {
         let with_trimmed =
             matches!(question, Question::WithTrimmed { .. } | Question::SearchWithTrimmed { .. })
                 .then(|| self.database.with_trimmed());
@@ -491,18 +496,20 @@ pub(crate) fn answer(shared: &Arc<Shared>, id: CallId, question: Question) {
                         .and(shared.catch_up_for_another(PartitionId::new(bucket_id)).await);
                 }
                 match caught_up {
-                    Ok(()) => shared.find(question).await,
+                    Ok(()) => shared.find_within_budget(id.peer, question).await,
                     Err(error) => Err(error),
                 }
             }
-            _ => shared.find(question).await,
+            _ => shared.find_within_budget(id.peer, question).await,
         };
-        let found = found.unwrap_or_else(|error| match error {
+        let (found, slot) = found.unwrap_or_else(|error| match error {
             // `NoSuchPartition` means that the bucket has just moved off this node.
-            ReadError::NoLeader { .. } | ReadError::NoSuchPartition { .. } => ReadReply::NotNow,
-            other => ReadReply::Failed(other.to_string()),
+            ReadError::NoLeader { .. } | ReadError::NoSuchPartition { .. } => {
+                (ReadReply::NotNow, None)
+            }
+            other => (ReadReply::Failed(other.to_string()), None),
         });
-        shared.calls.answer(id, Content::Found(found));
+        shared.calls.answer_holding(id, Content::Found(found), slot);
     };
     shared.serve("asked", id.peer, body);
 }

@@ -4,7 +4,7 @@
 //! that entry. If the local replica is missing, suspended or lagging, [`ask`] sends the read to another node, which
 //! replies in [`pieces`]. For such buckets, [`watermarks`] polls other nodes so that local subscribers wake up.
 //! [`ordered`] has the steps of a read in one order over all buckets, and [`search`] has filtered reads.
-//! [`removed`] keeps lagging replicas from serving erased or trimmed events.
+//! [`removed`] keeps lagging replicas from serving erased or trimmed events, and [`large`] limits the memory of replies.
 //!
 //! # Invariant
 //!
@@ -15,6 +15,7 @@ pub(crate) mod ask;
 pub(crate) mod committed;
 pub(crate) mod demand;
 mod filtered;
+pub(crate) mod large;
 pub(crate) mod local;
 pub(crate) mod ordered;
 pub(crate) mod permits;

@@ -1,24 +1,33 @@
-//! Limits the reads in flight to each peer.
+//! Limits the reads in flight to each peer, and the large replies to its reads.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use sierradb_io::NodeId;
+use sierradb_io::{Mono, NodeId};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
+use super::large::LARGE_REPLIES_PER_PEER;
 use crate::knobs::{OPEN_READS_PER_BUCKET, OPEN_READS_PER_PEER};
 
-/// The reads that share a limit. Each read counts for its bucket and for one of the other two.
+/// The reads that share a limit. Each read counts for its bucket and for one of the next two.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Pool {
     Bucket(u16),
     WithLeader,
     /// These reads usually keep their permits until they time out, so they must not take those of other reads.
     WithoutLeader,
+    /// The peer's own reads that have large replies.
+    LargeReplies,
+    /// This node's retries in a bucket that is busy with large replies.
+    Retries(u16),
 }
 
 #[derive(Default)]
-pub(crate) struct ReadPermits(Mutex<BTreeMap<(NodeId, Pool), Arc<Semaphore>>>);
+pub(crate) struct ReadPermits {
+    pools: Mutex<BTreeMap<(NodeId, Pool), Arc<Semaphore>>>,
+    /// The time at which the last large reply arrived for each bucket.
+    last_large: Mutex<BTreeMap<u16, Mono>>,
+}
 
 impl ReadPermits {
     /// Waits until another read of a bucket may be sent to `peer`. The caller must apply a timeout.
@@ -33,12 +42,30 @@ impl ReadPermits {
         Some([of_bucket, self.semaphore(peer, pool).acquire_owned().await.ok()?])
     }
 
+    pub(super) fn record_large_reply(&self, bucket_id: u16, now: Mono) {
+        self.last_large.lock().unwrap_or_else(PoisonError::into_inner).insert(bucket_id, now);
+    }
+
+    pub(super) fn last_large_reply(&self, bucket_id: u16) -> Option<Mono> {
+        self.last_large.lock().unwrap_or_else(PoisonError::into_inner).get(&bucket_id).copied()
+    }
+
+    /// Returns the slots for large replies to `peer`.
+    pub(crate) fn large_replies(&self, peer: NodeId) -> Arc<Semaphore> {
+        self.semaphore(peer, Pool::LargeReplies)
+    }
+
+    pub(super) fn retries(&self, own: NodeId, bucket_id: u16) -> Arc<Semaphore> {
+        self.semaphore(own, Pool::Retries(bucket_id))
+    }
+
     fn semaphore(&self, peer: NodeId, pool: Pool) -> Arc<Semaphore> {
         let limit = match pool {
+            Pool::LargeReplies | Pool::Retries(_) => LARGE_REPLIES_PER_PEER,
             Pool::WithLeader => OPEN_READS_PER_PEER.get(),
             Pool::Bucket(_) | Pool::WithoutLeader => OPEN_READS_PER_BUCKET.get(),
         };
-        let mut pools = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut pools = self.pools.lock().unwrap_or_else(PoisonError::into_inner);
         Arc::clone(pools.entry((peer, pool)).or_insert_with(|| Arc::new(Semaphore::new(limit))))
     }
 }

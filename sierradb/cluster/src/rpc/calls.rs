@@ -8,7 +8,7 @@ use bytes::Bytes;
 use futures_util::future::Either;
 use sierradb::Database;
 use sierradb_io::{Class, ClusterLink, Fut, Io, LinkEpoch, NodeId, SendError, TaskName, mutant};
-use tokio::sync::{Notify, Semaphore, oneshot};
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, oneshot};
 
 use crate::limits::{CALL_TIMEOUT, WAITING_REPLIES_BYTES, WAITING_REPLY_OVERHEAD_BYTES};
 use crate::message::rpc::{Content, Envelope};
@@ -55,6 +55,17 @@ struct CallTable {
 }
 
 type Work = (NodeId, u16, u64);
+
+struct FrameWithSlot {
+    frame: Bytes,
+    _slot: OwnedSemaphorePermit,
+}
+
+impl AsRef<[u8]> for FrameWithSlot {
+    fn as_ref(&self) -> &[u8] {
+        &self.frame
+    }
+}
 
 /// A guard that marks an append batch as in flight until it is dropped.
 pub(crate) struct InWork {
@@ -145,7 +156,20 @@ impl Calls {
 
     /// Replies to a request. If the link has no room, the reply waits for as long as its caller does.
     pub(crate) fn answer(&self, id: CallId, content: Content) {
-        let frame = self.encode(id.number, content);
+        self.answer_holding(id, content, None);
+    }
+
+    /// Like [`Self::answer`], and keeps `slot` until the reply has been sent or dropped.
+    pub(crate) fn answer_holding(
+        &self,
+        id: CallId,
+        content: Content,
+        slot: Option<OwnedSemaphorePermit>,
+    ) {
+        let mut frame = self.encode(id.number, content);
+        if let Some(slot) = slot {
+            frame = Bytes::from_owner(FrameWithSlot { frame, _slot: slot });
+        }
         match self.link.try_send(id.peer, Class::Rpc, frame.clone()) {
             Ok(()) => {}
             Err(SendError::Full) => self.send_later(id.peer, frame),
