@@ -11,6 +11,9 @@ use crate::limits;
 use crate::resp::guard::{Bounds, Guard, ScanOutcome};
 use crate::resp::{ProtocolError, inline};
 
+/// A request above this size gets a buffer of its own, which is freed with it.
+const LARGE_REQUEST_BYTES: usize = 1 << 20;
+
 /// Whether the client may send requests of full size.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Access {
@@ -113,6 +116,9 @@ impl Decoder {
         if self.buffer.is_empty() && room <= limits::SMALL_READ_BYTES {
             // Avoid `reserve`, which would restore the capacity that earlier, longer requests needed.
             self.buffer = BytesMut::with_capacity(room);
+        } else if self.buffer.len() > LARGE_REQUEST_BYTES {
+            // Growing by doubling would leave as many bytes behind in freed buffers. Pages cost nothing until they are used.
+            self.buffer.reserve(self.missing() + room);
         } else {
             self.buffer.reserve(room);
         }
@@ -199,6 +205,11 @@ impl Decoder {
     /// `MOVED_REQUEST_BYTES` is left in the buffer, so that a long partial request does not have to be copied back.
     fn take_from_buffer(&mut self, len: usize) -> Bytes {
         let received = self.buffer.len();
+        if len > LARGE_REQUEST_BYTES && received - len <= len {
+            let request = self.buffer.split_to(len).freeze();
+            self.buffer = BytesMut::from(self.buffer.as_ref());
+            return request;
+        }
         let is_full = self.buffer.capacity() - received < limits::WORTH_FILLING_BYTES;
         let bytes = if received - len > limits::MOVED_REQUEST_BYTES {
             self.buffer.split_to(len)

@@ -139,6 +139,10 @@ impl<'a> Encoder<'a> {
             place.copy_from_slice(bytes);
             self.staged_len = bytes.len();
         } else {
+            // Without room for the end of the reply, a large value would be copied once more.
+            if bytes.len() > self.out.capacity() {
+                self.out.reserve(bytes.len() + STAGE_BYTES);
+            }
             self.out.put_slice(bytes);
         }
     }

@@ -20,6 +20,9 @@ use uuid::Uuid;
 
 const FORM: u8 = 1;
 
+/// The length of the longest cursor text: the header, and ten bytes for each of 65,535 partitions and for the seal.
+const TEXT_MAX_BYTES: usize = (3 + 10 * 65_536_usize).div_ceil(3) * 4;
+
 /// The bit that marks a cursor's last number as its seal (database id and checksum) rather than a position.
 const SEAL: u64 = 1 << 63;
 
@@ -79,6 +82,9 @@ impl Cursor {
     pub fn from_word(word: &[u8]) -> Option<Self> {
         if word == b"0" {
             return Some(Self::default());
+        }
+        if word.len() > TEXT_MAX_BYTES {
+            return None;
         }
         let bytes = URL_SAFE_NO_PAD.decode(word).ok()?;
         let (&[form, low, high], mut rest) = bytes.split_first_chunk()?;
@@ -165,23 +171,30 @@ mod tests {
     use super::*;
 
     proptest! {
-        #![proptest_config(ProptestConfig::with_cases(64))]
-        #[test]
-        fn a_cursor_round_trips(
-            turn: u16,
-            next in prop::collection::vec(any::<u64>(), 1..40),
-        ) {
-            let cursor = Cursor { turn, next };
-            prop_assert_eq!(Cursor::from_word(cursor.to_string().as_bytes()), Some(cursor));
-        }
+            #![proptest_config(ProptestConfig::with_cases(64))]
+            #[test]
+    fn a_text_longer_than_any_cursor_is_refused() {
+    let text = |len| Cursor { turn: 0, next: vec![u64::MAX; len] }.to_string();
+    assert!(Cursor::from_word(text(65_536).as_bytes()).is_some());
+    assert!(Cursor::from_word(text(65_537).as_bytes()).is_none());
+    }
 
-        #[test]
-        fn parsing_arbitrary_bytes_never_panics(word: Vec<u8>) {
-            if let Some(cursor) = Cursor::from_word(&word) {
-                prop_assert!(!cursor.to_string().is_empty());
+    #[test]
+            fn a_cursor_round_trips(
+                turn: u16,
+                next in prop::collection::vec(any::<u64>(), 1..40),
+            ) {
+                let cursor = Cursor { turn, next };
+                prop_assert_eq!(Cursor::from_word(cursor.to_string().as_bytes()), Some(cursor));
+            }
+
+            #[test]
+            fn parsing_arbitrary_bytes_never_panics(word: Vec<u8>) {
+                if let Some(cursor) = Cursor::from_word(&word) {
+                    prop_assert!(!cursor.to_string().is_empty());
+                }
             }
         }
-    }
 
     const HERE: Uuid = Uuid::from_u128(0x5eed);
 

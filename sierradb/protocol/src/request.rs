@@ -64,6 +64,11 @@ impl<'a> Request<'a> {
         self.spans.len()
     }
 
+    /// Returns the number of bytes from the start of the request to the end of its last argument.
+    pub fn size_bytes(&self) -> usize {
+        self.spans.last().map_or(0, |span| span.end)
+    }
+
     /// Returns true if the request has no arguments, not even a command name.
     pub fn is_empty(&self) -> bool {
         self.spans.is_empty()

@@ -48,6 +48,7 @@ use crate::read::plan::Reader;
 use crate::read::times::Times;
 use crate::serve::conn::{self, Tls};
 use crate::serve::memory::budget::Budget;
+use crate::serve::memory::stream_lists::StreamLists;
 use crate::serve::memory::uploads::Uploads;
 use crate::serve::pubsub::Bridge;
 use crate::serve::shared::{LastScan, Shared};
@@ -209,8 +210,9 @@ impl Server {
             groups,
             removals: Arc::new(removals),
             user_service: Arc::new(user_service),
-            budget: Budget::new(&io),
-            uploads: Uploads::new(&io, config.network.max_request_bytes),
+            budget: Budget::new(&io, &config),
+            uploads: Uploads::new(&io, config.network.max_request_bytes, config.memory_limit_bytes),
+            stream_lists: StreamLists::new(config.memory_limit_bytes),
             filters: Default::default(),
             mistakes: Default::default(),
             output,

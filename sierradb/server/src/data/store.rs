@@ -9,6 +9,7 @@
 //! used for a read that has to be linearizable.
 
 use std::ops::Range;
+use std::sync::Arc;
 
 use sierradb::backup::{BackupError, Frames, LogPlace, Moment, Origin};
 use sierradb::note::NoteStream;
@@ -20,27 +21,37 @@ use sierradb::{
 use sierradb_cluster::{BucketView, EnableError, Node, NodeView};
 use sierradb_io::NodeId;
 use sierradb_protocol::{KeyRule, PartitionId, Refusal, StreamId};
+use tokio::sync::Semaphore;
 use uuid::Uuid;
 
 use crate::base::knobs::{SUBSCRIPTION_BATCH_BYTES, SUBSCRIPTION_BATCH_EVENTS};
 use crate::base::{errors, prose};
+
+/// The number of searches that may collect a transaction larger than a batch at the same time. Further ones wait.
+const LARGE_WHOLE_READS: usize = 2;
 
 /// The local database and, in a cluster, its node.
 #[derive(Clone)]
 pub(crate) struct Store {
     database: Database,
     node: Option<Node>,
+    /// The permits for [`LARGE_WHOLE_READS`].
+    pub(super) large_whole_reads: Arc<Semaphore>,
 }
 
 impl From<Database> for Store {
     fn from(database: Database) -> Self {
-        Self { database, node: None }
+        Self {
+            database,
+            node: None,
+            large_whole_reads: Arc::new(Semaphore::new(LARGE_WHOLE_READS)),
+        }
     }
 }
 
 impl From<Node> for Store {
     fn from(node: Node) -> Self {
-        Self { database: node.database().clone(), node: Some(node) }
+        Self::from(node.database().clone()).with_node(node)
     }
 }
 
@@ -93,10 +104,12 @@ impl Store {
 
     /// Returns this store without the effect of `READONLY`. Only such a store can tell that a position does not exist.
     pub(crate) fn linearizable(&self) -> Self {
-        Self {
-            database: self.database.clone(),
-            node: self.node.as_ref().map(Node::without_local_reads),
-        }
+        Self { node: self.node.as_ref().map(Node::without_local_reads), ..self.clone() }
+    }
+
+    /// Returns a store that reads through another handle of the same node.
+    pub(crate) fn with_node(self, node: Node) -> Self {
+        Self { node: Some(node), ..self }
     }
 
     /// Returns whether reads of a partition run on another node.

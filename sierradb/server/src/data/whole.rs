@@ -6,6 +6,7 @@
 use sierradb::{EventRecord, Matches, ReadError, ReadRange, Search};
 use sierradb_io::{Io, mutant};
 use sierradb_protocol::PartitionId;
+use tokio::sync::SemaphorePermit;
 
 use super::store::Store;
 use crate::base::knobs::{SUBSCRIPTION_BATCH_BYTES, SUBSCRIPTION_BATCH_EVENTS};
@@ -20,18 +21,44 @@ pub(crate) async fn search_whole(
     search: &Search,
     range: ReadRange,
 ) -> Result<Matches, ReadError> {
+    let mut permit = None;
+    // The second attempt has a permit, so it is the last.
+    loop {
+        if let Some(found) = try_search(io, store, partition, search, range, permit).await? {
+            return Ok(found);
+        }
+        permit = Some(store.large_whole_reads.acquire().await.expect("it is never closed"));
+    }
+}
+
+/// Returns `None` if the matches outgrow a batch and no permit is free, so that the caller waits without holding them.
+async fn try_search<'a>(
+    io: &Io,
+    store: &'a Store,
+    partition: PartitionId,
+    search: &Search,
+    range: ReadRange,
+    mut permit: Option<SemaphorePermit<'a>>,
+) -> Result<Option<Matches>, ReadError> {
     let mut found = store.search(partition, search, range).await?;
-    let Some(last_id) = found.events.last().map(|it| it.transaction_id) else { return Ok(found) };
+    let Some(last_id) = found.events.last().map(|it| it.transaction_id) else {
+        return Ok(Some(found));
+    };
     let is_at_log_end = !found.has_more && found.next <= range.end;
     if is_at_log_end || (found.events.len() < range.max_events && mutant!(io, short_search_splits))
     {
-        return Ok(found);
+        return Ok(Some(found));
     }
     let is_other = |event: &EventRecord| event.transaction_id != last_id;
     let kept = loop {
         // A watermark is always the end of a transaction.
         if found.next == store.local().watch_all().watermark(partition) {
             break found.events.len();
+        }
+        let held_bytes = || found.events.iter().map(EventRecord::data_len).sum::<usize>();
+        if permit.is_none() && held_bytes() > SUBSCRIPTION_BATCH_BYTES.get() / 2 {
+            let Ok(free) = store.large_whole_reads.try_acquire() else { return Ok(None) };
+            permit = Some(free);
         }
         let following = store.read_timed(partition, ReadRange::from(found.next, 1)).await;
         if following.as_ref().is_ok_and(|it| it.iter().all(|(_, event)| is_other(event))) {
@@ -41,7 +68,7 @@ pub(crate) async fn search_whole(
             break found.events.iter().rposition(is_other).map_or(0, |at| at + 1);
         }
         following?;
-        let (len, max_bytes) = (found.events.len(), SUBSCRIPTION_BATCH_BYTES.get());
+        let (len, max_bytes) = (found.events.len(), SUBSCRIPTION_BATCH_BYTES.get() / 2);
         let rest = ReadRange::from(found.next, (2 * len).min(SUBSCRIPTION_BATCH_EVENTS.get()));
         let more = store.search(partition, search, ReadRange { max_bytes, ..rest }).await?;
         if more.next <= found.next {
@@ -65,5 +92,5 @@ pub(crate) async fn search_whole(
         found.append_times_ns.truncate(kept);
         (found.next, found.has_more) = (next, true);
     }
-    Ok(found)
+    Ok(Some(found))
 }

@@ -4,11 +4,11 @@
 //! events, so the server reports it. The position of the next event to be appended is valid, and is not reported.
 
 use bytes::Bytes;
-use futures_util::future::join_all;
 use sierradb::{ReadError, Source, Subject};
 
 use crate::data::store::Store;
 use crate::read::batch::read_on;
+use crate::read::concurrent::look_up;
 
 /// A stream or partition that ends before the position from which the client asked to read.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -43,9 +43,11 @@ pub(crate) async fn find<'a>(
     database: &Store,
     sources: impl Iterator<Item = &'a Source>,
 ) -> Vec<Ahead> {
-    let look = |source| async move { look_at(database, source).await.ok().flatten() };
-    let waiting = sources.filter(|source| source.next > 0 && !source.is_cut());
-    join_all(waiting.map(look)).await.into_iter().flatten().collect()
+    let look = |source: Source| async move { Ok(look_at(database, &source).await.ok().flatten()) };
+    let waiting: Vec<_> =
+        sources.filter(|source| source.next > 0 && !source.is_cut()).cloned().collect();
+    let found = look_up(database, waiting.into_iter().map(look)).await;
+    found.into_iter().flatten().flatten().collect()
 }
 
 async fn look_at(database: &Store, source: &Source) -> Result<Option<Ahead>, ReadError> {

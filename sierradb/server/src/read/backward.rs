@@ -93,7 +93,8 @@ async fn fill(
     let time = SearchTime::start(&reader.io);
     let mut unread: VecDeque<_> = tails.iter_mut().filter(|it| it.next() > 0).collect();
     let mut heads: BTreeMap<Position, &mut Tail<'_>> = BTreeMap::new();
-    let share_bytes = (reader.reply_max_bytes / unread.len().max(1)).min(plan.max_bytes).max(1);
+    let (held_bytes, _lease) = meter.merge_buffer(unread.len(), reader.reply_max_bytes);
+    let share_bytes = (held_bytes / unread.len().max(1)).min(plan.max_bytes).max(1);
     let (mut wanted, mut bytes) = (usize::try_from(plan.count).unwrap_or(usize::MAX), 0);
     let (mut has_moved, mut changed) = (false, Vec::new());
     while wanted > 0 {

@@ -33,6 +33,6 @@ pub(super) fn read_each<T, F: Future>(
         store.node().filter(|_| !remote.is_empty()).map_or(1, |it| it.members().len().max(1));
     stream::select(
         stream::iter(remote).map(read).buffer_unordered(nodes * LOCAL_READS_AT_ONCE.get()),
-        stream::iter(local).map(read).buffered(LOCAL_READS_AT_ONCE.get()),
+        stream::iter(local).map(read).buffer_unordered(LOCAL_READS_AT_ONCE.get()),
     )
 }

@@ -17,7 +17,11 @@ use super::plan::Reader;
 use crate::base::errors;
 use crate::base::knobs::{LIST_BATCH_EVENTS, SUBSCRIPTION_BATCH_BYTES};
 use crate::base::limits::LIST_SCANNED_BYTES;
+use crate::read::meter::Meter;
 use crate::read::page::Page;
+
+/// A page above this size ends early if output memory is short.
+const LONG_PAGE_BYTES: usize = 256 << 10;
 
 /// A visitor that encodes each matching stream into the reply as soon as it is found.
 struct Listing<'a> {
@@ -128,7 +132,7 @@ pub(crate) async fn list(
     let search = selector.map(|it| Search::new(Filter::from(it).without_payload()));
     let mut listing = Listing::new(prefix.unwrap_or_default(), count, &mut page);
     listing.passes_over = mutant_flag!(reader.io, listed_stream_lost);
-    let mut cut = None;
+    let (mut cut, mut meter) = (None, Meter::new(reader.output.clone(), None));
     for (turn, next) in next.iter_mut().enumerate().skip(first) {
         let partition = PartitionId::new(u16::try_from(turn).unwrap_or(u16::MAX));
         loop {
@@ -141,7 +145,9 @@ pub(crate) async fn list(
                 }
             };
             *next = listing.next;
-            if listing.is_full() || listing.scanned_bytes > LIST_SCANNED_BYTES {
+            let len = listing.encoder.total_len();
+            let lacks_memory = len > LONG_PAGE_BYTES && !meter.allows(len);
+            if listing.is_full() || lacks_memory || listing.scanned_bytes > LIST_SCANNED_BYTES {
                 listing.stopped_at = Some(turn);
                 break;
             }

@@ -7,6 +7,14 @@
 use sierradb_net::limits::{OUTPUT_GROWTH, OWN_OUTPUT_BYTES};
 use sierradb_net::{OutputBudget, OutputLease};
 
+use crate::base::knobs::SUBSCRIPTION_BATCH_BYTES;
+
+/// One merge of partitions leases at most this fraction of the spare output memory.
+const MERGE_BUFFER_PART: usize = 8;
+
+/// A merge may always buffer this much for each partition, so that it does not read small events twice.
+const MERGE_PARTITION_BYTES: usize = 2 << 10;
+
 /// Leases output memory for one reply as it grows.
 pub(crate) struct Meter {
     budget: OutputBudget,
@@ -37,6 +45,21 @@ impl Meter {
     /// Returns the size that the reply may reach without another lease.
     pub(crate) fn allowed_bytes(&self) -> usize {
         self.allowed
+    }
+
+    /// Returns how many bytes of events a merge of `partitions` may read ahead, and the lease for them. The more merges
+    /// run, the less each of them gets.
+    pub(crate) fn merge_buffer(
+        &self,
+        partitions: usize,
+        max_bytes: usize,
+    ) -> (usize, Option<OutputLease>) {
+        // Replies keep at least half of the memory that is granted without waiting.
+        let spare_bytes = self.budget.open_bytes().saturating_sub(self.budget.max_bytes() / 4);
+        let lease = self.budget.try_take((spare_bytes / MERGE_BUFFER_PART).min(max_bytes));
+        let own_bytes =
+            (SUBSCRIPTION_BATCH_BYTES.get() / 2).max(partitions * MERGE_PARTITION_BYTES);
+        ((own_bytes + lease.as_ref().map_or(0, OutputLease::bytes)).min(max_bytes), lease)
     }
 
     /// Whether the budget refused memory for this reply.

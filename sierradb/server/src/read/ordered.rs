@@ -54,11 +54,13 @@ impl Ordered<'_> {
         let _blocked = self.plan.block_ms.map(|_| reader.metrics.block());
         let mut page = Page::new(self.plan.dialect);
         let (next, has_more) = loop {
-            let held_bytes = reader.reply_max_bytes;
+            let (held_bytes, lease) =
+                meter.merge_buffer(horizon.ends.len(), reader.reply_max_bytes);
             let mut merge = Merge::new(&horizon, sources.iter().map(|it| it.next), held_bytes);
             let mut passed = Passed::default();
             let filled = self.fill(&mut merge, &mut passed, &mut page, meter).await;
             let (next, has_more) = merge.finish();
+            drop(lease);
             if meter.is_short() {
                 break (next, has_more);
             }

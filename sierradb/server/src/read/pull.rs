@@ -31,6 +31,7 @@ use super::prefetch::Prefetcher;
 use super::{backward, starts};
 use crate::base::blocking::time_left;
 use crate::base::errors;
+use crate::base::knobs::SUBSCRIPTION_BATCH_BYTES;
 use crate::base::limits::AHEAD_WAIT_MS;
 
 /// Runs a read and returns its encoded reply, which is incomplete if `meter` has run short of memory.
@@ -160,11 +161,14 @@ impl Pull<'_> {
             let Some(source) = sources.next_behind(&end_of) else { return };
             let (end, events) =
                 (end_of(source.partition), events_left.min(batch_events(&reader.database, source)));
+            // A batch is metered only after it has been read, so it grows with the memory that the reply has leased.
+            let max_bytes =
+                bytes_left.min(meter.allowed_bytes().max(SUBSCRIPTION_BATCH_BYTES.get()));
             let batch = match search.filter(|_| plan.is_whole) {
                 Some(search) => {
-                    Box::pin(find_whole(reader, source, search, events, bytes_left)).await
+                    Box::pin(find_whole(reader, source, search, events, max_bytes)).await
                 }
-                None => prefetcher.read(source, events, bytes_left).await,
+                None => prefetcher.read(source, events, max_bytes).await,
             };
             let batch = match batch {
                 Ok(batch) => batch,

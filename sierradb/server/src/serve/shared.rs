@@ -20,6 +20,7 @@ use crate::read::times::Times;
 use crate::serve::conn::Tls;
 use crate::serve::handler::Mistakes;
 use crate::serve::memory::budget::Budget;
+use crate::serve::memory::stream_lists::StreamLists;
 use crate::serve::memory::uploads::Uploads;
 use crate::serve::pubsub::Bridge;
 use crate::serve::subscription::lag::Positions;
@@ -63,6 +64,7 @@ pub(crate) struct Shared {
     pub(crate) budget: Budget,
     /// The permits that limit how many large requests are received concurrently.
     pub(crate) uploads: Uploads,
+    pub(crate) stream_lists: StreamLists,
     /// The memory budget for the large filters of subscriptions and reads.
     pub(crate) filters: Filters,
     /// The rate limiter for log warnings about likely client mistakes.

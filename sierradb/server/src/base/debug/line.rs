@@ -42,6 +42,11 @@ impl Line {
         quote(&mut self.text, text).unwrap_or_default();
     }
 
+    /// Makes room for `bytes` more, so that a long line is not copied as it grows.
+    pub(crate) fn reserve(&mut self, bytes: usize) {
+        self.text.reserve(bytes);
+    }
+
     /// Writes a UUID field, or null for `None`.
     pub(crate) fn id(&mut self, name: &str, id: Option<Uuid>) {
         match id {

@@ -39,6 +39,7 @@ pub(crate) async fn serve(shared: Arc<Shared>, client: Arc<Client>, connection: 
         sent: 0,
         append_bytes: 0,
         upload: Upload::default(),
+        is_uploaded: false,
         gather: Gather::default(),
         freed: None,
         was_refused: false,
@@ -90,6 +91,8 @@ struct ConnectionTask {
     append_bytes: usize,
     /// The connection's upload slot, which it needs to receive a large request.
     upload: Upload,
+    /// Whether the request for which the connection took a large upload slot is complete.
+    is_uploaded: bool,
     gather: Gather,
     /// A future that resolves when some of the node's append budget is freed. Set only while that budget is exhausted.
     freed: Option<Pin<Box<OwnedNotified>>>,
@@ -117,6 +120,7 @@ impl ConnectionTask {
             if !is_stalled && std::mem::take(&mut self.was_refused) {
                 continue; // budget was freed, perhaps by this task, so no wake-up will follow
             }
+            self.finish_upload();
             let is_reading = !self.is_at_end
                 && !is_stalled
                 && (self.wants_requests() || self.reads_ahead())
@@ -186,6 +190,10 @@ impl ConnectionTask {
             }
             self.set_access();
         }
+        if now.is_some() {
+            self.upload.stop_waiting();
+            self.is_uploaded = self.upload.is_large();
+        }
         now.is_some()
     }
 
@@ -199,8 +207,23 @@ impl ConnectionTask {
         !self.session.is_closing() && self.connection.decoder().buffered() < READ_AHEAD_BYTES.get()
     }
 
+    /// Passes on the slot of a complete large request, once that request holds no memory outside the other budgets.
+    fn finish_upload(&mut self) {
+        if !self.is_uploaded {
+            return;
+        }
+        if self.session.takes_requests() && !self.connection.outgoing().is_over_budget() {
+            (self.upload, self.is_uploaded) = (Upload::default(), false);
+        }
+        // Reading replies counts as progress, and waiting for the disk is not the client's fault.
+        self.client.received(self.received + self.sent, self.is_uploaded && self.append_bytes == 0);
+    }
+
     /// Returns whether there is memory for the incoming request. If not, `context` is woken once there is.
     fn may_receive(&mut self, context: &mut Context<'_>) -> bool {
+        if self.is_uploaded {
+            return true; // the connection still has its slot
+        }
         let is_due = self.session.takes_requests();
         let decoder = self.connection.decoder();
         // Count the bytes that are still missing from the next request only if the session can start that request.

@@ -65,7 +65,7 @@ fn join(caller: &mut Caller<'_>, channels: Vec<(Form, Channel)>) -> Work {
             if let Err(refusal) = refuse_ahead(&database, &form, &sources).await {
                 return refusal.into();
             }
-            prepared.push(Prepared { id, sources, search: None, window, form });
+            prepared.push(Prepared { id, sources, search: None, window, form, memory: None });
         }
         Reply::Joined(frames, prepared)
     });

@@ -2,7 +2,7 @@
 
 use sierradb_io::mutant;
 use sierradb_protocol::command::{
-    AnyCommand, Command, ConfigQuery, Memory, ModuleQuery, Profile, Scope,
+    AnyCommand, Command, ConfigQuery, Memory, ModuleQuery, Profile, ReadSources, Scope,
 };
 use sierradb_protocol::{KeyRule, PartitionId, Refusal, Value};
 
@@ -161,7 +161,13 @@ fn run_base(caller: &mut Caller<'_>, command: Command, target: Target) -> Work {
         Command::Memory(Memory::Usage { stream_id, samples }) => {
             at_one(caller, &target, |it, at| look::memory_usage(it, at, stream_id, samples))
         }
-        Command::ERead(read) => pull::read(caller, read),
+        Command::ERead(read) => {
+            let streams = match &read.sources {
+                ReadSources::Streams(it) => it.sources.len(),
+                ReadSources::Partitions(_) => 0,
+            };
+            caller.shared.stream_lists.hold(streams, pull::read(caller, read))
+        }
         Command::EAll(all) => pull::all(caller, all, false),
         Command::EStreams(streams) => pull::streams(caller, streams),
         Command::Subscribe(channels) => channel::subscribe(caller, channels),
@@ -169,7 +175,7 @@ fn run_base(caller: &mut Caller<'_>, command: Command, target: Target) -> Work {
         Command::Memory(Memory::Stats) => diagnose::memory_stats(caller),
         Command::ESub(command) => {
             mistakes::check_streams(caller, "ESUB", &command);
-            follow::streams(caller, command)
+            caller.shared.stream_lists.hold(command.sources.len(), follow::streams(caller, command))
         }
         Command::EPSub(command) => follow::partitions(caller, command, None),
         Command::ECluster(query) => ecluster::run(caller, query),

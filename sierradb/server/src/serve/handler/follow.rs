@@ -41,9 +41,14 @@ pub(crate) fn streams(caller: &mut Caller<'_>, command: ESub) -> Work {
     let window = Window::new(limit.map(|limit| u64::from(limit.get())));
     let future = Box::pin(async move {
         match starts::streams(&io, &database, &command).await {
-            Ok(sources) => {
-                Reply::Subscribed(Box::new(Prepared { id, sources, search: None, window, form }))
-            }
+            Ok(sources) => Reply::Subscribed(Box::new(Prepared {
+                id,
+                sources,
+                search: None,
+                window,
+                form,
+                memory: None,
+            })),
             Err(refusal) => refusal.into(),
         }
     });
@@ -65,9 +70,14 @@ pub(crate) fn partitions(
     let window = Window::new(command.window.map(|limit| u64::from(limit.get())));
     let future = Box::pin(async move {
         match starts::partitions(&database, &command).await {
-            Ok(sources) => {
-                Reply::Subscribed(Box::new(Prepared { id, sources, search, window, form }))
-            }
+            Ok(sources) => Reply::Subscribed(Box::new(Prepared {
+                id,
+                sources,
+                search,
+                window,
+                form,
+                memory: None,
+            })),
             Err(refusal) => refusal.into(),
         }
     });

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use sierradb::limits::MAX_EVENTS_PER_TRANSACTION;
 use sierradb::{AppendError, PendingAppend};
 use sierradb_net::Dialect;
 use sierradb_protocol::command::AppendEvent;
@@ -25,6 +26,12 @@ pub(crate) fn is_large(events: &[AppendEvent]) -> bool {
             > LARGE_APPEND_BYTES.get()
 }
 
+/// Refuses an append with too many events, before its transaction takes as much memory again.
+pub(super) fn refuse_count(count: usize) -> Option<Work> {
+    let limit = MAX_EVENTS_PER_TRANSACTION;
+    (count > limit).then(|| Work::Done(Refusal::TooManyEvents { count, limit }.into()))
+}
+
 /// Queues a large append on its partition. If `answer` is `None`, the reply has the format of `EMAPPEND`.
 pub(crate) fn append(
     caller: &mut Caller<'_>,
@@ -33,6 +40,9 @@ pub(crate) fn append(
     events: Vec<AppendEvent>,
     answer: Option<Answer>,
 ) -> Work {
+    if let Some(refused) = refuse_count(events.len()) {
+        return refused;
+    }
     let drafting = Drafting::of(caller.shared, caller.arrival(), &key);
     let next_id = draw_ids(caller, drafting, events.iter());
     let size_bytes = events.iter().map(AppendEvent::size_bytes).sum();

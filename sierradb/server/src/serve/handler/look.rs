@@ -1,5 +1,6 @@
 //! ESINFO and MEMORY USAGE, which read only a few events of a stream.
 
+use bytes::Bytes;
 use sierradb::{Direction, EventRecord, EventRef, EventVisitor, ReadError, ReadRange, Subject};
 use sierradb_protocol::command::{ESInfo, MEMORY_SAMPLES};
 use sierradb_protocol::reply::StreamInfo;
@@ -92,6 +93,7 @@ impl EventVisitor for Sizes {
 }
 
 /// Returns the first event of a stream, or the last if `direction` is backward. The event may be trimmed.
+/// Of its byte fields only the name is kept, so that a large event is not held during the next read.
 async fn edge(
     database: &Store,
     partition: PartitionId,
@@ -103,7 +105,14 @@ async fn edge(
     database
         .visit_with_trimmed(partition, &Subject::Stream(stream_id.clone()), range, &mut found)
         .await?;
-    Ok(found.pop())
+    Ok(found.pop().map(|event| EventRecord {
+        event_name: Bytes::copy_from_slice(&event.event_name),
+        stream_id: Bytes::new(),
+        metadata: Bytes::new(),
+        payload: Bytes::new(),
+        extensions: Bytes::new(),
+        ..event
+    }))
 }
 
 fn answer(

@@ -154,7 +154,8 @@ pub(crate) fn reset(caller: &mut Caller<'_>) -> Reply {
 pub(crate) fn read_only(caller: &mut Caller<'_>) -> Work {
     let Some(node) = caller.shared.database.node() else { return Work::Done(Reply::OK) };
     let node = node.with_local_reads();
-    let reader = Reader { database: node.clone().into(), ..Reader::clone(&caller.shared.reader) };
+    let database = caller.shared.database.clone().with_node(node.clone());
+    let reader = Reader { database, ..Reader::clone(&caller.shared.reader) };
     caller.state.local_reader = Some(Arc::new(reader));
     let future = async move {
         node.prepare_local_reads().await;

@@ -75,6 +75,9 @@ pub(super) fn run(
         || write.command.events.len() > LARGE_APPEND_EVENTS.get()
         || size_bytes > LARGE_APPEND_BYTES.get()
     {
+        if let Some(refused) = large::refuse_count(write.command.events.len()) {
+            return refused;
+        }
         let events = write.command.events.iter().map(|it| &it.event);
         let next_id = large::draw_ids(caller, drafting, events);
         let (shared, user) = (Arc::clone(caller.shared), caller.state.user.clone());

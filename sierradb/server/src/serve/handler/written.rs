@@ -3,7 +3,9 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use sierradb::limits::MAX_EVENTS_PER_TRANSACTION;
 use sierradb::{EventRecord, ReadRange, Subject};
+use sierradb_net::Dialect;
 use sierradb_protocol::command::EWritten;
 use sierradb_protocol::reply::{AppendedEvent, MultiAppended, Written, write_positioned};
 use sierradb_protocol::{KeyRule, Refusal, StreamId, Value, id};
@@ -17,9 +19,15 @@ use crate::base::knobs::LARGE_APPEND_EVENTS;
 use crate::base::limits::WRITTEN_PAGE_BYTES;
 use crate::data::positions::position_at;
 use crate::data::store::Store;
+use crate::read::meter::Meter;
 use crate::read::page::encoded;
+use crate::serve::handler::long::{LongRead, admit, measured};
 use crate::serve::session::{Reply, Work};
+use crate::serve::shared::Shared;
 use crate::services::users::{Access, User};
+
+/// The approximate memory that one event takes while the reply is built.
+const EVENT_BYTES: usize = 256;
 
 /// Starts an `EWRITTEN`.
 pub(super) fn run(caller: &Caller<'_>, command: &EWritten) -> Result<Work, Refusal> {
@@ -33,9 +41,25 @@ pub(super) fn run(caller: &Caller<'_>, command: &EWritten) -> Result<Work, Refus
     let first_id = id::event_id_of_write(key, &command.write_id, 0);
     let partition = Some(shared.database.partition_of_key(key));
     let with_position = command.with_position;
-    let future = async move {
-        let write = match find(&shared.database, key, first_id).await {
-            Ok(Some(write)) if may_see(&user, &write) => write,
+    let lookup = Lookup { shared, user, key, first_id, with_position, dialect };
+    Ok(Work::Read { future: Box::pin(measured(caller.shared.output.clone(), lookup)), partition })
+}
+
+/// A pending `EWRITTEN` request.
+struct Lookup {
+    shared: Arc<Shared>,
+    user: Arc<User>,
+    key: Uuid,
+    first_id: Uuid,
+    with_position: bool,
+    dialect: Dialect,
+}
+
+impl LongRead for Lookup {
+    async fn read(&self, meter: &mut Meter) -> Reply {
+        let Self { ref shared, ref user, key, first_id, with_position, dialect } = *self;
+        let write = match find(&shared.database, key, first_id, meter).await {
+            Ok(Some(write)) if may_see(user, &write) => write,
             Ok(_) => return Reply::Tree(Value::Null),
             Err(refusal) => return refusal.into(),
         };
@@ -57,9 +81,9 @@ pub(super) fn run(caller: &Caller<'_>, command: &EWritten) -> Result<Work, Refus
                 None => written.write_to(sink),
             }))
         };
-        if is_large { apart(&shared.io, encode).await } else { encode() }
-    };
-    Ok(Work::Read { future: Box::pin(future), partition })
+        let reply = if is_large { apart(&shared.io, encode).await } else { encode() };
+        admit(meter, Ok(reply))
+    }
 }
 
 fn may_see(user: &User, write: &MultiAppended) -> bool {
@@ -72,17 +96,25 @@ async fn find(
     database: &Store,
     key: Uuid,
     first_id: Uuid,
+    meter: &mut Meter,
 ) -> Result<Option<MultiAppended>, Refusal> {
     let partition = database.partition_of_key(key);
     let first = database.read_event_in(partition, first_id).await.map_err(errors::of_read)?;
     let Some(first) = first.filter(|event| event.partition_key == key) else { return Ok(None) };
+    let (transaction_id, first_partition_sequence) =
+        (first.transaction_id, first.partition_sequence);
     let is_part = |event: &EventRecord, sequence| {
-        event.transaction_id == first.transaction_id && event.partition_sequence == sequence
+        event.transaction_id == transaction_id && event.partition_sequence == sequence
     };
-    let (mut events, mut next) = (vec![appended(&first)?], first.partition_sequence + 1);
+    let (mut events, mut next) = (vec![appended(&first)?], first_partition_sequence + 1);
+    drop(first); // it can be large
     let mut page: Vec<EventRecord> = Vec::new();
     // An event does not tell the length of its transaction, so the pages grow until one has another event.
     'pages: loop {
+        if !meter.allows(events.len() * EVENT_BYTES) {
+            meter.allows(MAX_EVENTS_PER_TRANSACTION * EVENT_BYTES); // the read is retried with this much memory
+            return Ok(None);
+        }
         let range =
             ReadRange { max_bytes: WRITTEN_PAGE_BYTES, ..ReadRange::from(next, 2 * events.len()) };
         let visited =
@@ -111,7 +143,7 @@ async fn find(
     Ok(Some(MultiAppended {
         partition_key: key,
         partition_id: partition,
-        first_partition_sequence: first.partition_sequence,
+        first_partition_sequence,
         last_partition_sequence: next - 1,
         events,
     }))

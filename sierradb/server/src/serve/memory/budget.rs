@@ -11,7 +11,11 @@ use sierradb_io::{Io, site};
 use tokio::sync::Notify;
 use tokio::sync::futures::OwnedNotified;
 
+use crate::base::config::Config;
 use crate::base::limits::{APPENDS_LEAST_BYTES, MAX_APPEND_BYTES_IN_WORK, QUEUED_PART};
+
+/// Appends in flight may take this fraction of `memory.limit_bytes`, up to `MAX_APPEND_BYTES_IN_WORK`.
+const MEMORY_PART: u64 = 4;
 
 /// The node-wide memory budget for in-flight appends.
 #[derive(Debug)]
@@ -24,8 +28,11 @@ pub(crate) struct Budget {
 }
 
 impl Budget {
-    pub(crate) fn new(io: &Io) -> Self {
-        let usual = u64::try_from(MAX_APPEND_BYTES_IN_WORK).unwrap_or(u64::MAX);
+    pub(crate) fn new(io: &Io, config: &Config) -> Self {
+        // The largest transaction must fit into the part for queued commands, with their overhead.
+        let least = config.database.max_transaction_bytes.unwrap_or(0) * (QUEUED_PART as u64 + 1);
+        let share = config.memory_limit_bytes.map_or(u64::MAX, |limit| limit / MEMORY_PART);
+        let usual = share.max(least).min(MAX_APPEND_BYTES_IN_WORK as u64);
         let max_bytes = io.knob(site!("appends.max_bytes"), usual, APPENDS_LEAST_BYTES);
         Self::of(usize::try_from(max_bytes).unwrap_or(usize::MAX))
     }

@@ -2,10 +2,11 @@
 //!
 //! A connection may buffer [`READ_AHEAD_BYTES`] of an incomplete request. A longer request needs a slot: one of many for
 //! requests up to [`MEDIUM_REQUEST_BYTES`], or one of a few for requests of any length. The connection is not read until it
-//! has one.
+//! has one. It keeps a large slot until the request has started and its reply fits into the output budget.
 //!
 //! This cannot deadlock. A connection with a medium slot waits only for its client or for a large slot, and one with a large
-//! slot waits only for its client. A client that stalls while others wait [is disconnected](crate::serve::memory::slow_clients).
+//! slot waits only for its client or its earlier requests.
+//! A client that stalls while others wait [is disconnected](crate::serve::memory::slow_clients).
 
 use std::cmp::Ordering as Order;
 use std::sync::Arc;
@@ -17,6 +18,9 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::base::knobs::{MEDIUM_REQUEST_BYTES, READ_AHEAD_BYTES};
 use crate::base::limits::{MAX_UPLOAD_BYTES, MEDIUM_REQUESTS};
+
+/// Large requests may take this fraction of `memory.limit_bytes`, and medium ones half as much.
+const MEMORY_PART: u64 = 4;
 
 /// The node's upload slots: permits that limit how many medium and large requests are received concurrently.
 #[derive(Debug)]
@@ -48,15 +52,20 @@ impl Size {
 }
 
 impl Uploads {
-    /// Creates the upload slots. The number of large slots is derived from the request size limit `max_request_bytes`.
-    pub(crate) fn new(io: &Io, max_request_bytes: usize) -> Self {
-        let large = (MAX_UPLOAD_BYTES / max_request_bytes.max(1)).max(2);
+    /// Creates the upload slots. Their number follows from the size limit of a request and from the memory limit.
+    pub(crate) fn new(io: &Io, max_request_bytes: usize, memory_bytes: Option<u64>) -> Self {
+        let share = memory_bytes
+            .and_then(|it| usize::try_from(it / MEMORY_PART).ok())
+            .unwrap_or(usize::MAX);
+        let fitting = |bytes: usize| bytes / max_request_bytes.max(1);
+        let large = fitting(share).clamp(1, fitting(MAX_UPLOAD_BYTES).max(2));
+        let medium = (share / 2 / MEDIUM_REQUEST_BYTES.get()).clamp(1, MEDIUM_REQUESTS);
         let places = |count: usize, site| {
             let count = io.knob(site, u64::try_from(count).unwrap_or(u64::MAX), 1);
             Arc::new(Semaphore::new(usize::try_from(count).unwrap_or(usize::MAX)))
         };
         Self {
-            medium: places(MEDIUM_REQUESTS, site!("uploads.medium")),
+            medium: places(medium, site!("uploads.medium")),
             large: places(large, site!("uploads.large")),
             waiting: Arc::default(),
         }
@@ -81,6 +90,16 @@ impl Upload {
     /// Returns whether the connection currently has an upload slot.
     pub(crate) fn has_place(&self) -> bool {
         self.place.is_some()
+    }
+
+    /// Returns whether the connection has a slot for a request of any length.
+    pub(crate) fn is_large(&self) -> bool {
+        self.size == Size::Large
+    }
+
+    /// Leaves the queue for a slot, so that a slot is never granted to a connection that no longer polls for it.
+    pub(crate) fn stop_waiting(&mut self) {
+        self.asked = None;
     }
 
     /// Polls for permission to receive a request that is known to have at least `bytes`. If pending, `context` is woken
@@ -163,7 +182,7 @@ mod tests {
     #[test]
     fn large_requests_wait_for_an_upload_slot_without_blocking_smaller_requests() {
         let io = Io::os();
-        let node = Asking(Uploads::new(&io, MAX_UPLOAD_BYTES / 2), io);
+        let node = Asking(Uploads::new(&io, MAX_UPLOAD_BYTES / 2, None), io);
         let mut uploads: [Upload; 3] = Default::default();
         let long = MEDIUM_REQUEST_BYTES.get() + 1;
         assert!(node.ready(&mut uploads[0], long) && node.ready(&mut uploads[1], long));
@@ -181,7 +200,7 @@ mod tests {
     #[test]
     fn upload_waiting_for_a_large_slot_keeps_its_medium_slot_until_dropped() {
         let io = Io::os();
-        let node = Asking(Uploads::new(&io, MAX_UPLOAD_BYTES), io);
+        let node = Asking(Uploads::new(&io, MAX_UPLOAD_BYTES, None), io);
         let (mut one, mut two, mut three) = Default::default();
         let long = MEDIUM_REQUEST_BYTES.get() + 1;
         assert!(node.ready(&mut one, long) && node.ready(&mut two, long));

@@ -1,13 +1,19 @@
 //! The output format of a subscription: ESUB and EPSUB frames, or pub/sub messages.
 
 use bytes::Bytes;
+use sierradb::EventRecord;
 use sierradb_net::Dialect;
+use sierradb_net::limits::OWN_OUTPUT_BYTES;
 use sierradb_protocol::command::PushKind;
 use sierradb_protocol::reply::{EventFields, EventView, write_event_frame};
 use sierradb_protocol::{Sink, glob_matches_exactly};
 use uuid::Uuid;
 
+use crate::base::event::view;
 use crate::serve::pubsub::json;
+
+/// The approximate size of the field names and ids in a pub/sub message.
+const MESSAGE_BYTES: usize = 512;
 
 /// The format in which a subscription delivers events.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -49,6 +55,24 @@ impl Form {
                 names(event).iter().any(|channel| glob_matches_exactly(glob, channel))
             }
         }
+    }
+
+    /// Returns about how many bytes of data the frames of `event` have. JSON can be six times as long as a payload, and a
+    /// pattern can match three channels. Small events count as they are, so that a batch of them fits into the output
+    /// memory that every connection has.
+    pub(crate) fn data_len(&self, event: &EventRecord) -> usize {
+        let len = event.data_len();
+        let Some(name) = self.channel().filter(|_| len > OWN_OUTPUT_BYTES / 4) else { return len };
+        let growth = |bytes: &[u8]| json::encoded_len(bytes) - bytes.len();
+        let messages = match self {
+            Self::Pattern { glob, .. } => names(&view(event).fields)
+                .iter()
+                .filter(|it| glob_matches_exactly(glob, it))
+                .count(),
+            Self::Push(_) | Self::Channel { .. } => 1,
+        };
+        messages
+            * (len + growth(&event.payload) + growth(&event.metadata) + name.len() + MESSAGE_BYTES)
     }
 
     /// Writes the frames for an event that `shows` has accepted.

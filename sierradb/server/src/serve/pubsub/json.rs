@@ -7,6 +7,9 @@ use uuid::Uuid;
 
 use crate::base::debug::line::Line;
 
+/// The line of an event with more content than this is allocated once, with this much to spare for other fields.
+const LARGE_CONTENT_BYTES: usize = 256 << 10;
+
 /// Encodes the event map as a JSON line, to which the caller can add fields. `to_acknowledge` adds the subscription id and
 /// cursor that `EACK` needs.
 pub(crate) fn event<'t>(
@@ -15,6 +18,11 @@ pub(crate) fn event<'t>(
 ) -> Line {
     let EventView { fields: event, tags, is_erased } = event;
     let mut line = Line::new();
+    if event.payload.len() + event.metadata.len() > LARGE_CONTENT_BYTES {
+        line.reserve(
+            encoded_len(event.payload) + encoded_len(event.metadata) + LARGE_CONTENT_BYTES,
+        );
+    }
     if let Some((id, cursor)) = to_acknowledge {
         line.id("subscription_id", Some(id));
         line.number("cursor", cursor);
@@ -38,6 +46,19 @@ pub(crate) fn event<'t>(
         line.switch("erased", true);
     }
     line
+}
+
+/// Returns an upper bound on the length of a payload or of metadata in JSON.
+pub(crate) fn encoded_len(bytes: &[u8]) -> usize {
+    if std::str::from_utf8(bytes).is_err() {
+        return bytes.len().div_ceil(3) * 4;
+    }
+    let len = |byte: &u8| match byte {
+        b'"' | b'\\' => 2,
+        0..b' ' => 6,
+        _ => 1,
+    };
+    bytes.iter().map(len).sum()
 }
 
 /// Encodes the error that ends a subscription.

@@ -9,6 +9,7 @@ use sierradb_protocol::reply::{
     write_position, write_positioned,
 };
 use sierradb_protocol::{ErrorCode, Position, Sink, StreamId, Value};
+use tokio::sync::OwnedSemaphorePermit;
 use uuid::Uuid;
 
 use crate::base::event::{NANOS_PER_MILLI, view};
@@ -96,6 +97,8 @@ pub(crate) struct Prepared {
     pub(crate) search: Option<HeldSearch>,
     pub(crate) window: Window,
     pub(crate) form: Form,
+    /// The reservation for a long list of streams.
+    pub(crate) memory: Option<OwnedSemaphorePermit>,
 }
 
 impl Reply {
@@ -149,11 +152,12 @@ impl Reply {
         }
     }
 
-    /// Returns the bytes of event data that the reply holds in memory.
+    /// Returns the bytes of event data or text that the reply holds in memory.
     pub(crate) fn held_bytes(&self) -> usize {
         match self {
             Self::Event(Some(event)) => event.data_len(),
             Self::Encoded(bytes) => bytes.len(),
+            Self::Tree(Value::Bulk(bytes)) => bytes.len(),
             Self::Long(long) => long.bytes.len(),
             Self::AppendedLong(appended) => appended.1.len(),
             _ => 0,

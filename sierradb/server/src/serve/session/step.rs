@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
+use futures_util::FutureExt;
 use sierradb::Arrival;
 use sierradb_io::{Fut, Mono, TaskName, mutant, mutant_flag};
 use sierradb_net::{Outgoing, ProtocolError};
@@ -23,6 +24,7 @@ use crate::base::knobs::LONG_REQUEST_WORDS;
 use crate::base::metrics::{Ended, Outcome, Tally};
 use crate::base::slow::RequestSummary;
 use crate::serve::handler::{self, Caller, Target};
+use crate::serve::memory::requests::refuse_oversized;
 use crate::serve::pubsub::form::of_channels;
 use crate::serve::session::journal::{self, Journal};
 use crate::serve::session::order::{Order, Ticket, Touches, Work};
@@ -159,6 +161,9 @@ impl Session {
     /// Accepts one request. A long request is parsed on another thread.
     pub(crate) fn request(&mut self, request: &Request<'_>, now: Mono) {
         let name = request.words().next().map(Word::as_bytes).unwrap_or_default();
+        if let Some(refusal) = refuse_oversized(request, self.shared.config.memory_limit_bytes) {
+            return self.reject((refusal.code(), refusal.to_string()), table::find(name), now);
+        }
         let rule = match mutant!(self.shared.io, key_name_bypasses_rule) {
             true => KeyRule::WholeName,
             false => self.shared.database.key_rule(),
@@ -582,7 +587,7 @@ impl Session {
 
     /// Starts the task of a subscription. Its frames follow the reply that contains its id.
     fn subscribe(&mut self, prepared: Prepared, out: &Outgoing) {
-        let Prepared { id, sources, search, window, form } = prepared;
+        let Prepared { id, sources, search, window, form, memory } = prepared;
         let lane = Arc::clone(self.subscriptions.lane());
         let mut sender = out.push_sender();
         sender.leaves_no_waker = mutant_flag!(self.shared.io, end_wakes_nobody);
@@ -606,7 +611,7 @@ impl Session {
             search,
             count,
         );
-        self.shared.io.spawner().spawn(name, Box::pin(body));
+        self.shared.io.spawner().spawn(name, Box::pin(body.map(|()| drop(memory))));
     }
 }
 

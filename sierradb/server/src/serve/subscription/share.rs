@@ -83,7 +83,8 @@ impl Share {
         subscription: &Subscription,
         events: &[EventRecord],
     ) -> Result<Option<Arc<OutputLease>>, Self> {
-        let bytes = events.iter().map(|event| event.data_len() + FRAME_BYTES).sum();
+        let bytes =
+            events.iter().map(|event| subscription.form.data_len(event) + FRAME_BYTES).sum();
         if let Self::Leased(lease) = self
             && lease.bytes() >= bytes
         {

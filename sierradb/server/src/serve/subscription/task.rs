@@ -236,7 +236,7 @@ async fn deliver(
                 continue;
             }
             let cursor = subscription.take_cursor();
-            let frame = encode(subscription, event.data_len(), |sink| {
+            let frame = encode(subscription, subscription.form.data_len(event), |sink| {
                 subscription.form.write(sink, subscription.id, cursor, view);
             });
             shared.metrics.push_bytes.add_len(frame.len());

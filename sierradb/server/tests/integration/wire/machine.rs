@@ -1,5 +1,7 @@
 //! Tests the binary under resource limits, and with an output pipe that is closed or full.
 
+mod memory;
+
 use std::process::Command;
 
 use sierradb_protocol::Value;
