@@ -170,31 +170,31 @@ mod tests {
 
     use super::*;
 
-    proptest! {
-            #![proptest_config(ProptestConfig::with_cases(64))]
-            #[test]
+    #[test]
     fn a_text_longer_than_any_cursor_is_refused() {
-    let text = |len| Cursor { turn: 0, next: vec![u64::MAX; len] }.to_string();
-    assert!(Cursor::from_word(text(65_536).as_bytes()).is_some());
-    assert!(Cursor::from_word(text(65_537).as_bytes()).is_none());
+        let text = |len| Cursor { turn: 0, next: vec![u64::MAX; len] }.to_string();
+        assert!(Cursor::from_word(text(65_536).as_bytes()).is_some());
+        assert!(Cursor::from_word(text(65_537).as_bytes()).is_none());
     }
 
-    #[test]
-            fn a_cursor_round_trips(
-                turn: u16,
-                next in prop::collection::vec(any::<u64>(), 1..40),
-            ) {
-                let cursor = Cursor { turn, next };
-                prop_assert_eq!(Cursor::from_word(cursor.to_string().as_bytes()), Some(cursor));
-            }
+    proptest! {
+        #![proptest_config(ProptestConfig::with_cases(64))]
+        #[test]
+        fn a_cursor_round_trips(
+            turn: u16,
+            next in prop::collection::vec(any::<u64>(), 1..40),
+        ) {
+            let cursor = Cursor { turn, next };
+            prop_assert_eq!(Cursor::from_word(cursor.to_string().as_bytes()), Some(cursor));
+        }
 
-            #[test]
-            fn parsing_arbitrary_bytes_never_panics(word: Vec<u8>) {
-                if let Some(cursor) = Cursor::from_word(&word) {
-                    prop_assert!(!cursor.to_string().is_empty());
-                }
+        #[test]
+        fn parsing_arbitrary_bytes_never_panics(word: Vec<u8>) {
+            if let Some(cursor) = Cursor::from_word(&word) {
+                prop_assert!(!cursor.to_string().is_empty());
             }
         }
+    }
 
     const HERE: Uuid = Uuid::from_u128(0x5eed);
 
