@@ -101,9 +101,14 @@ impl Wires for P2p {
             let (socket, from) = self.port.accept().await?;
             let turn = self.accepted.fetch_add(1, Ordering::Relaxed) % self.handshakes.len();
             let handshake = self.handshakes.get(turn).expect("it is below their number").clone();
+            let own = self.own;
             let arriving: Arriving = Box::pin(async move {
                 let secured = secure(handshake, socket.await?.stream, false).await;
                 let (peer, stream) = secured.map_err(|error| error.to_string())?;
+                // A node may be among its own seeds, and must not take that connection for another node's.
+                if peer == own {
+                    return Err("this node has dialed itself".to_owned());
+                }
                 Ok(Wire { stream, key: Some(peer.to_string()) })
             });
             Ok((arriving, from))

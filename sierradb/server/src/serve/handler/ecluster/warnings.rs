@@ -1,4 +1,4 @@
-//! The warnings about placement in `ECLUSTER STATUS`, which `sierradb cluster status` and the console show.
+//! The warnings about nodes and placement in `ECLUSTER STATUS`, which `sierradb cluster status` and the console show.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,8 +26,11 @@ pub(super) fn of(member: &Node, nodes: &[NodeView], buckets: &[BucketView]) -> V
             numbered("bucket", &buckets)
         )
     });
-    down_zones(nodes, &zones, buckets)
-        .into_iter()
+    let foreign = member.foreign_members().into_iter().map(|address| {
+        format!("the node at {address} belongs to another cluster, and its clients see another database: if it should be in this one, stop it and check its disk and settings, and otherwise correct cluster.seeds")
+    });
+    foreign
+        .chain(down_zones(nodes, &zones, buckets))
         .chain(exposed)
         .chain(missing_zones(member, nodes, &zones))
         .chain(few_buckets(&charter, active.count()))
