@@ -123,8 +123,18 @@ pub fn load(sources: &Sources) -> Result<Loaded, ConfigError> {
     {
         load_node(entry, index, &mut loaded)?;
     }
-    loaded.settings.extend(environment);
-    loaded.settings.extend(flags);
+    for layer in [environment, flags] {
+        // A service or an image can pass `--dir` where the operator does not see it.
+        if let Some((old, new)) = loaded.settings.get("dir").zip(layer.get("dir"))
+            && old.value != new.value
+        {
+            loaded.warnings.push(format!(
+                "ignoring dir = {} from {}, because {} sets the data directory to {}",
+                old.value, old.origin, new.origin, new.value
+            ));
+        }
+        loaded.settings.extend(layer);
+    }
     trim_texts(&mut loaded);
     Ok(loaded)
 }
