@@ -108,10 +108,11 @@ pub use sierradb_protocol::command::{
 };
 pub use sierradb_protocol::reply::{
     Appended, AppendedEvent, BucketLeader, BucketState, ClusterNode, ClusterStatus, Erased,
-    Erasure, ErasurePage, Event, EventBatch, EventPage, EventRow, FoundEvents, FoundPage,
-    GroupBatch, GroupInfo, GroupPartition, HelloReply, ListedEvent, ListedRule, ListedStream,
-    MultiAppended, ParkedStream, PartitionPlace, PulledEvents, ReplicaState, RetentionEstimate,
-    RowBatch, StreamInfo, StreamPage, TagPage, TaggedBatch, TaggedEvent, Written,
+    Erasure, ErasurePage, Event, EventBatch, EventPage, EventRow, FailingEvent, FoundEvents,
+    FoundPage, GroupBatch, GroupInfo, GroupPartition, HelloReply, ListedEvent, ListedRule,
+    ListedStream, MultiAppended, ParkedStream, PartitionPlace, PulledEvents, ReplicaState,
+    RetentionEstimate, RowBatch, SeekPreview, StreamInfo, StreamPage, TagPage, TaggedBatch,
+    TaggedEvent, Written,
 };
 pub use sierradb_protocol::{
     AnyCommand, Command, Cursor, Delivery, ErrorCode, EventField, ExpectedVersion, FieldList,

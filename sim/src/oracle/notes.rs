@@ -138,7 +138,12 @@ pub fn check_manifests(stage: &Stage, is_settled: bool) -> Checked {
     let sends_ordered = |role: &Role| {
         matches!(
             role,
-            Role::Commands(_) | Role::Users(_) | Role::Order(_) | Role::Find(_) | Role::Forget(_)
+            Role::Commands(_)
+                | Role::Users(_)
+                | Role::Order(_)
+                | Role::Find(_)
+                | Role::Groups(_)
+                | Role::Forget(_)
         )
     };
     for machine in fleet.with_standing(Standing::Member).into_iter().map(|it| fleet.machine(it)) {
