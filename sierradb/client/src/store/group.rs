@@ -1,4 +1,8 @@
 //! Creates, inspects and changes consumer groups.
+#![expect(
+    clippy::disallowed_types,
+    reason = "the caller gives the time of a start, so no clock is read"
+)]
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -46,7 +46,7 @@ fn successful(dump: Outcome) -> Option<Outcome> {
 fn check_continued_dumps(units: &mut [Unit]) {
     let addrs: Vec<_> = units.iter().map(|unit| unit.client).collect();
     let (dumps, mut prng) = (search_size(10, 100), Prng::new(7));
-    let (mut line, mut joined, mut failures) = ("dump --ordered".to_owned(), String::new(), 0);
+    let (mut line, mut joined) = ("dump --ordered".to_owned(), String::new());
     let dump = |addr, line: &str| eventually(line, || successful(run_at(addr, line)));
     let acknowledged: Vec<_> = std::thread::scope(|scope| {
         let running = Arc::new(());
@@ -63,7 +63,6 @@ fn check_continued_dumps(units: &mut [Unit]) {
                 units[round / DUMPS_PER_KILL % addrs.len()].kill().start().logs(READY);
             }
             let part = successful(Outcome::new(child.wait_with_output().unwrap()));
-            failures += usize::from(part.is_none());
             let part = part.unwrap_or_else(|| dump(*addr, &line));
             let (_, position) = part.stderr.trim().rsplit_once("last position: ").unwrap();
             line = format!("dump --ordered --after {position}");
@@ -80,7 +79,6 @@ fn check_continued_dumps(units: &mut [Unit]) {
     let payloads: BTreeSet<_> = payloads.collect();
     assert!(!acknowledged.is_empty());
     assert_eq!(acknowledged.iter().find(|it| !payloads.contains(it.as_str())), None);
-    println!("{} nodes: {dumps} dumps, {failures} of them repeated, {events} events", addrs.len());
 }
 
 #[test]
