@@ -232,7 +232,8 @@ impl ConnectionTask {
         let had_place = self.upload.has_place();
         let place = self.upload.poll(&self.shared.io, &self.shared.uploads, bytes, context);
         if had_place || self.upload.has_place() {
-            self.client.received(self.received, self.upload.has_place());
+            // A client that waits for a larger slot has not stalled.
+            self.client.received(self.received, self.upload.has_place() && place.is_ready());
         }
         place.is_ready()
     }

@@ -4,11 +4,14 @@
 //! requests up to [`MEDIUM_REQUEST_BYTES`], or one of a few for requests of any length. The connection is not read until it
 //! has one. It keeps a large slot until the request has started and its reply fits into the output budget.
 //!
-//! This cannot deadlock. A connection with a medium slot waits only for its client or for a large slot, and one with a large
+//! A small server has only one large slot, so a large request first tries to reserve just its size from a shared pool. It
+//! never waits for that pool.
+//!
+//! This cannot deadlock. A connection with a reservation or
+//! a medium slot waits only for its client or for a large slot, and one with a large
 //! slot waits only for its client or its earlier requests.
 //! A client that stalls while others wait [is disconnected](crate::serve::memory::slow_clients).
 
-use std::cmp::Ordering as Order;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll};
@@ -19,7 +22,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use crate::base::knobs::{MEDIUM_REQUEST_BYTES, READ_AHEAD_BYTES};
 use crate::base::limits::{MAX_UPLOAD_BYTES, MEDIUM_REQUESTS};
 
-/// Large requests may take this fraction of `memory.limit_bytes`, and medium ones half as much.
+/// The large slots may take this fraction of `memory.limit_bytes`, and the medium slots and the pool half as much each.
 const MEMORY_PART: u64 = 4;
 
 /// The node's upload slots: permits that limit how many medium and large requests are received concurrently.
@@ -27,6 +30,8 @@ const MEMORY_PART: u64 = 4;
 pub(crate) struct Uploads {
     medium: Arc<Semaphore>,
     large: Arc<Semaphore>,
+    /// The pool for reservations, with one permit per byte. It is empty if the memory limit is unknown.
+    pool: Arc<Semaphore>,
     waiting: Arc<AtomicUsize>,
 }
 
@@ -36,6 +41,8 @@ enum Size {
     #[default]
     Small,
     Medium,
+    /// A large request that has reserved this many bytes from the pool.
+    Reserved(usize),
     Large,
 }
 
@@ -67,6 +74,9 @@ impl Uploads {
         Self {
             medium: places(medium, site!("uploads.medium")),
             large: places(large, site!("uploads.large")),
+            pool: Arc::new(Semaphore::new(
+                memory_bytes.map_or(0, |_| (share / 2).min(MAX_UPLOAD_BYTES)),
+            )),
             waiting: Arc::default(),
         }
     }
@@ -92,9 +102,9 @@ impl Upload {
         self.place.is_some()
     }
 
-    /// Returns whether the connection has a slot for a request of any length.
+    /// Returns whether the connection has a slot or a reservation for a large request.
     pub(crate) fn is_large(&self) -> bool {
-        self.size == Size::Large
+        self.size > Size::Medium
     }
 
     /// Leaves the queue for a slot, so that a slot is never granted to a connection that no longer polls for it.
@@ -112,14 +122,11 @@ impl Upload {
         context: &mut Context<'_>,
     ) -> Poll<()> {
         let size = Size::of(bytes);
-        match size.cmp(&self.size) {
-            Order::Equal => return Poll::Ready(()),
-            Order::Less if size == Size::Small => {
-                *self = Self::default();
-                return Poll::Ready(());
-            }
-            Order::Less => return Poll::Ready(()),
-            Order::Greater => {}
+        if size == Size::Small && self.size != size {
+            *self = Self::default();
+        }
+        if size <= self.size || size == Size::Large && self.reserve(uploads, bytes) {
+            return Poll::Ready(());
         }
         if self.asked.as_ref().is_none_or(|(asked, _)| *asked < size) {
             self.asked = Some((size, uploads.take(size)));
@@ -131,6 +138,25 @@ impl Upload {
         };
         *self = Self { size: *size, place: Some(place), asked: None };
         Poll::Ready(())
+    }
+
+    /// Makes or extends a reservation, and returns false if the pool has too little left.
+    fn reserve(&mut self, uploads: &Uploads, bytes: usize) -> bool {
+        let held = if let Size::Reserved(held) = self.size { held } else { 0 };
+        // The buffer grows by doubling.
+        let wanted = bytes.next_power_of_two();
+        if wanted <= held {
+            return true;
+        }
+        let missing = u32::try_from(wanted - held).unwrap_or(u32::MAX);
+        let Ok(mut place) = Arc::clone(&uploads.pool).try_acquire_many_owned(missing) else {
+            return false;
+        };
+        if let Some(earlier) = self.place.take().filter(|_| held > 0) {
+            place.merge(earlier);
+        }
+        *self = Self { size: Size::Reserved(wanted), place: Some(place), asked: None };
+        true
     }
 }
 
@@ -195,6 +221,22 @@ mod tests {
         assert!(node.ready(&mut uploads[0], 7), "its request is complete");
         assert!(node.ready(&mut uploads[2], long) && !node.0.is_short());
         assert_eq!(uploads.map(|it| it.has_place()), [false, true, true]);
+    }
+
+    #[test]
+    fn slow_uploads_to_a_small_server_block_others_only_when_its_pool_is_used_up() {
+        let io = Io::os();
+        let node = Asking(Uploads::new(&io, 64 << 20, Some(256 << 20)), io);
+        let [mut huge, mut one, mut two, mut three]: [Upload; 4] = Default::default();
+        assert!(node.ready(&mut huge, 60 << 20));
+        for bytes in [1 << 20, 2 << 20, 16 << 20] {
+            assert!(node.ready(&mut one, bytes) && node.ready(&mut two, bytes));
+        }
+        assert!(!node.ready(&mut three, 2 << 20) && node.0.is_short());
+        drop(huge);
+        assert!(node.ready(&mut three, 2 << 20));
+        drop((one, two));
+        assert_eq!(node.0.pool.available_permits(), 32 << 20);
     }
 
     #[test]
