@@ -142,7 +142,7 @@ pub(crate) fn answer(shared: &Arc<Shared>, id: CallId, request: Bytes) {
         // caller repeats its request.
         let is_large = reply.as_ref().is_some_and(|it| it.len() > 4 * SMALL_REPLY_BYTES);
         let slot = is_large
-            .then(|| node.read_permits.large_replies(id.peer).try_acquire_owned().ok())
+            .then(|| node.read_permits.large_batches(id.peer).try_acquire_owned().ok())
             .flatten();
         let reply = reply.filter(|_| !is_large || slot.is_some());
         node.calls.answer_holding(id, Content::Coordinated(reply), slot);

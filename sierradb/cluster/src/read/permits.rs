@@ -18,6 +18,8 @@ enum Pool {
     WithoutLeader,
     /// The peer's own reads that have large replies.
     LargeReplies,
+    /// The coordinator's large replies to the peer. They do not wait for a slot, so reads that do would starve them.
+    LargeBatches,
     /// This node's retries in a bucket that is busy with large replies.
     Retries(u16),
 }
@@ -55,13 +57,17 @@ impl ReadPermits {
         self.semaphore(peer, Pool::LargeReplies)
     }
 
+    pub(crate) fn large_batches(&self, peer: NodeId) -> Arc<Semaphore> {
+        self.semaphore(peer, Pool::LargeBatches)
+    }
+
     pub(super) fn retries(&self, own: NodeId, bucket_id: u16) -> Arc<Semaphore> {
         self.semaphore(own, Pool::Retries(bucket_id))
     }
 
     fn semaphore(&self, peer: NodeId, pool: Pool) -> Arc<Semaphore> {
         let limit = match pool {
-            Pool::LargeReplies | Pool::Retries(_) => LARGE_REPLIES_PER_PEER,
+            Pool::LargeReplies | Pool::LargeBatches | Pool::Retries(_) => LARGE_REPLIES_PER_PEER,
             Pool::WithLeader => OPEN_READS_PER_PEER.get(),
             Pool::Bucket(_) | Pool::WithoutLeader => OPEN_READS_PER_BUCKET.get(),
         };
