@@ -196,6 +196,18 @@ impl CachedFile {
         self.cache.opened.keep((self.id, offset), opened);
     }
 
+    /// Returns the cache's invalidation counter.
+    pub(crate) fn epoch(&self) -> u64 {
+        self.cache.epoch()
+    }
+
+    /// Drops the file's parsed frames if the counter has changed. A frame read before a redaction holds erased bytes.
+    pub(crate) fn forget_opened_since(&self, epoch: u64) {
+        if self.epoch() != epoch {
+            self.cache.opened.forget(self.id);
+        }
+    }
+
     /// Reserves memory for a read of `len` bytes, if it is too long for the block cache. The caller must not wait for
     /// another reservation while it holds this one.
     pub(crate) async fn reserve(&self, len: usize) -> Option<SemaphorePermit<'_>> {

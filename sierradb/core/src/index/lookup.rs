@@ -503,6 +503,7 @@ impl SegmentSet {
         if let Some(opened) = memory.as_ref().and_then(|_| cached()) {
             return Ok(ReadFrame::Opened(opened));
         }
+        let epoch = file.data.epoch();
         let bytes = match file.data.try_get(offset, len) {
             Some(bytes) => bytes,
             None => self.bytes(file, offset, len).await?,
@@ -510,7 +511,11 @@ impl SegmentSet {
         if is_large(&header) {
             yield_now().await; // reading, verifying and parsing a large frame each take milliseconds
         }
-        let error = match self.decode(file, bytes, offset) {
+        let decoded = self.decode(file, bytes, offset);
+        if is_large(&header) {
+            file.data.forget_opened_since(epoch);
+        }
+        let error = match decoded {
             Ok(frame) => return Ok(frame),
             Err(error) => error,
         };
