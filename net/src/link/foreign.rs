@@ -24,6 +24,10 @@ pub enum ForeignNode {
 }
 
 impl ForeignNode {
+    fn is_member(self) -> bool {
+        matches!(self, Self::Member(_))
+    }
+
     /// Classifies `peer`. Returns `None` for this process, for a node of its cluster, and for a node that wants to join.
     pub(super) fn of(own: &Hello, peer: &Hello) -> Option<Self> {
         match peer.node {
@@ -78,7 +82,7 @@ impl ForeignNodes {
     pub(super) fn members(&self, io: &Io) -> Vec<String> {
         let entries = self.current(io);
         let members =
-            entries.iter().filter(|(_, (node, _))| matches!(node, ForeignNode::Member(_)));
+            entries.iter().filter(|(_, (node, met))| node.is_member() && is_recent(io, *met));
         let mut addresses: Vec<_> = members.map(|((address, _), _)| address.clone()).collect();
         addresses.dedup();
         addresses
@@ -86,9 +90,16 @@ impl ForeignNodes {
 
     fn current(&self, io: &Io) -> MutexGuard<'_, Entries> {
         let mut entries = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        entries.retain(|_, (_, met)| io.clock().now().since(*met) < LINK_FOREIGN_EXPIRY);
+        // An outage of a seed's cluster must not let this node create another one.
+        entries.retain(|(_, contact), (node, met)| {
+            is_recent(io, *met) || *contact == Contact::Seed && node.is_member()
+        });
         entries
     }
+}
+
+fn is_recent(io: &Io, met: Mono) -> bool {
+    io.clock().now().since(met) < LINK_FOREIGN_EXPIRY
 }
 
 #[cfg(test)]
@@ -96,7 +107,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn foreign_nodes_expire_and_other_contacts_leave_room_for_seeds() {
+    fn a_member_at_a_seed_is_remembered_until_another_node_answers_there() {
         sierradb_io::sim::run(1, |host| async move {
             let (io, nodes, member) =
                 (host.boot(), ForeignNodes::default(), ForeignNode::Member(7));
@@ -105,11 +116,11 @@ mod tests {
             }
             nodes.record(&io, "0", Contact::Seed, Some(member));
             assert_eq!(nodes.members(&io).len(), LINK_FOREIGN_NODES);
+            io.sleep(LINK_FOREIGN_EXPIRY).await;
+            assert!(nodes.members(&io).is_empty());
             assert_eq!(nodes.seeds(&io), [("0".to_owned(), member)]);
             nodes.record(&io, "0", Contact::Other, None);
             assert_eq!(nodes.seeds(&io), []);
-            io.sleep(LINK_FOREIGN_EXPIRY).await;
-            assert!(nodes.members(&io).is_empty());
         });
     }
 }

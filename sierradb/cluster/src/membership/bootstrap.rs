@@ -242,7 +242,7 @@ impl Applicant<'_> {
             );
         } else if let Some(seed) = self.foreign_seed() {
             tracing::warn!(
-                "WRONG_CLUSTER: cannot create the cluster, because the seed {seed} belongs to another one, or has another cluster.secret or other fixed settings. Correct the settings, or use --join to enter that cluster. To create a separate cluster, remove the seed or set cluster.name"
+                "WRONG_CLUSTER: cannot create the cluster, because the seed {seed} belongs to another one, or has another cluster.secret or other fixed settings. Correct the settings, or use --join to enter that cluster. To create a separate cluster, remove the seed or set cluster.name. If that node is gone for good, restart this one"
             );
         } else if !heard.stand_ins.is_empty() {
             tracing::warn!(

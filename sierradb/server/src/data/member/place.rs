@@ -60,7 +60,9 @@ impl<'a> Seeker<'a> {
             // With `node.count` above 1, the settings identify the cluster and this node contacts the members itself,
             // so it need not wait to be contacted.
             None if self.cluster.count > 1 => Ok(None),
-            None if !self.is_empty().await? => self.wait_for_free_seeds().await.map(|()| None),
+            None if !self.is_empty().await? => {
+                self.rule_out_existing_cluster().await.map(|()| None)
+            }
             None if mutant!(self.io, empty_first_node_serves) => Ok(None),
             None => self.listen().await,
         }
@@ -124,21 +126,27 @@ impl<'a> Seeker<'a> {
         }
     }
 
-    /// Waits until no seed belongs to a cluster. A directory with events, such as a restored one, can only create its own.
-    async fn wait_for_free_seeds(&self) -> Result<(), StartError> {
-        if self.cluster.seeds.is_empty() {
+    /// Returns only if no cluster answers at a seed or expects a member here. A directory with events, such as a restored
+    /// one, cannot replace a member, and would become a second database.
+    async fn rule_out_existing_cluster(&self) -> Result<(), StartError> {
+        if !self.cluster.is_wanted {
             return Ok(());
         }
         let (links, mut next_warning) = (self.links_of_founder()?, self.io.clock().now());
-        self.io.sleep(self.port.call_wait()).await;
-        let mut member = None;
-        while let Some((seed, found)) = member.take().or_else(|| links.foreign_seeds().pop()) {
-            self.warn_periodically(&mut next_warning, &self.explain_seed(&seed, found));
-            // An outage of that cluster must not let this server start.
-            member = matches!(found, ForeignNode::Member(_)).then_some((seed, found));
+        let is_for_member = |call: &Call| matches!(call, Call::ForMember { node: Some(_), .. });
+        loop {
+            let call = self.io.timeout(self.port.call_wait(), links.call(is_for_member)).await;
+            let reason = match (call, links.foreign_seeds().pop()) {
+                (Some(Call::ForMember { from, .. }), _) => format!(
+                    "WRONG_CLUSTER: the node at {from} expects a member of its cluster at this address, but {} holds another database, so this server serves no clients. To replace that member, restart on an empty directory. To abandon that cluster, stop all of its nodes and restart this server",
+                    self.config.dir.display()
+                ),
+                (_, Some((seed, found))) => self.explain_seed(&seed, found),
+                (_, None) => return Ok(()),
+            };
+            self.warn_periodically(&mut next_warning, &reason);
             self.io.sleep(AGAIN).await;
         }
-        Ok(())
     }
 
     fn links_of_founder(&self) -> Result<Links, StartError> {

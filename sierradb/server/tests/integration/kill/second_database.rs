@@ -4,7 +4,7 @@ use crate::kill::fleet::{Unit, grown};
 use crate::kill::ordered::call;
 use crate::kill::raw::Reply;
 use crate::ports;
-use crate::process::{READY, until};
+use crate::process::{READY, TestDir, run, until};
 
 fn add_seed(unit: &mut Unit, seed: String) -> &mut Unit {
     unit.flags.extend(["--seed".to_owned(), seed]);
@@ -52,6 +52,18 @@ fn no_kind_of_first_start_creates_a_cluster_while_a_seed_has_one() {
     assert_waits(&secret, "cluster.secret");
     assert_waits(&one, "cannot create the cluster");
     assert!(!zero.log().contains(READY));
+}
+
+#[test]
+fn a_backup_that_is_restored_in_place_of_the_first_node_does_not_serve_beside_its_cluster() {
+    let [mut first, second, third] = grown(&[]);
+    call(&first, "EAPPEND orders Placed");
+    let dir = &TestDir::new();
+    run(dir, &format!("backup copy --server {}", first.client)).exits(0);
+    run(dir, &format!("restore copy {}", first.lose_disk().dir().display())).exits(0);
+    assert_waits(first.start(), "holds another database");
+    drop((second, third));
+    first.kill().start().logs(READY);
 }
 
 #[test]
