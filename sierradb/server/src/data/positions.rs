@@ -9,6 +9,10 @@ use super::store::Store;
 use crate::base::errors;
 use crate::base::limits::SPAN_GROWTH;
 
+/// The position that an ordered dump reports before any event exists.
+pub(crate) const BEFORE_ALL: Position =
+    Position { time_ns: 0, partition: PartitionId::new(0), sequence: 0 };
+
 /// Returns the position of an event that was read with its append time.
 pub(crate) fn position_of((time_ns, event): &TimedEvent) -> Position {
     Position {

@@ -117,7 +117,7 @@ impl Client<'_> {
         }
         // `SEEK` writes the same note as `CREATE`, but must not bring the group back.
         let seek = "FROM MAP 0=0 DEFAULT 0 NAME a TAG b OR PREFIX c SINCE 1 NOPAYLOAD";
-        let after = format!("FROM AFTER {}", "0".repeat(36));
+        let after = format!("FROM AFTER {:036}", 1);
         for (subcommand, arguments) in [
             ("DELETE", ""),
             ("SEEK", seek),

@@ -8,9 +8,10 @@ use sierradb::{EventRecord, Search};
 use sierradb_io::Mono;
 use sierradb_protocol::command::GroupSeek;
 use sierradb_protocol::reply::SeekPreview;
-use sierradb_protocol::{PartitionId, Refusal};
+use sierradb_protocol::{Filter, PartitionId, Refusal};
 
 use super::{Groups, Route};
+use crate::base::event::NANOS_PER_MILLI;
 
 /// How long a preview examines events. All others count as affected, which makes the result an upper bound.
 const COUNT_TIME: Duration = Duration::from_secs(2);
@@ -42,7 +43,8 @@ impl Route<'_> {
             // The list of parked streams has a limit, and a leader before 0.8.0 does not report its lanes.
             if (parks.len() as u64) < row.parked || (lanes.is_empty() && group.lanes() > 1) {
                 counter.is_exact = false;
-                preview.dropped += start;
+                preview.dropped +=
+                    if old.filter() == new.filter() { start } else { row.next + row.lag };
                 preview.repeated += (row.next + row.lag).saturating_sub(start);
                 continue;
             }
@@ -54,6 +56,11 @@ impl Route<'_> {
             let low = parks.values().copied().fold(row.next, u64::min);
             let high = parks.values().chain(&lanes).copied().fold(row.next, u64::max);
             preview.dropped += counter.count(row.partition, &old, low..start, is_waiting).await;
+            if old.filter() != new.filter() {
+                let is_excluded = |it: &EventRecord| is_waiting(it) && !passes(new.filter(), it);
+                let rest = start.max(low)..row.next + row.lag;
+                preview.dropped += counter.count(row.partition, &old, rest, is_excluded).await;
+            }
             preview.repeated +=
                 counter.count(row.partition, &new, start..high, |it| !is_waiting(it)).await;
         }
@@ -81,4 +88,12 @@ impl Counter<'_> {
         self.is_exact &= sequences.is_empty();
         count + sequences.end.saturating_sub(sequences.start)
     }
+}
+
+fn passes(filter: &Filter, event: &EventRecord) -> bool {
+    let has_tag = |tag: &[u8]| event.tags().any(|it| it == tag);
+    let mut alternatives = filter.alternatives.iter();
+    filter.since_ms.is_none_or(|since| event.timestamp_ns / NANOS_PER_MILLI >= since)
+        && (filter.alternatives.is_empty()
+            || alternatives.any(|it| it.matches(&event.stream_id, &event.event_name, has_tag)))
 }

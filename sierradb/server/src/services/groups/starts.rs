@@ -11,7 +11,7 @@ use sierradb_protocol::{Filter, PartitionId, Position, Refusal};
 use super::{Groups, Route, arguments};
 use crate::base::errors;
 use crate::base::knobs::GROUP_BATCH_MAX_BYTES;
-use crate::data::positions::{check_position, final_boundary};
+use crate::data::positions::{BEFORE_ALL, check_position, final_boundary};
 
 /// How far `FROM TIME` may be ahead of this node's clock. A later time that no event has is refused, because the group
 /// would get the events before it.
@@ -101,6 +101,9 @@ impl Groups {
     }
 
     async fn starts_after(&self, position: Position) -> Result<Vec<u64>, Refusal> {
+        if position == BEFORE_ALL {
+            return Ok(vec![0; self.database.partition_count().into()]);
+        }
         let (horizon, mut starts) = (self.database.horizon().await?, Vec::new());
         for partition in (0..self.database.partition_count()).map(PartitionId::new) {
             let start = final_boundary(&self.database, &horizon, partition, |it| it <= position);

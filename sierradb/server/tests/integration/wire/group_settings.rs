@@ -373,7 +373,9 @@ fn a_group_starts_at_a_time_or_after_a_position_and_keeps_its_filter() {
         client.ok(&format!("EGROUP SEEK g FROM {from}"));
         assert_eq!(drain(&mut client), expected, "{from}");
     }
-    let unknown = format!("AFTER {}", "0".repeat(36));
+    client.ok(&format!("EGROUP SEEK g FROM AFTER {:036}", 0));
+    assert_eq!(drain(&mut client), [1, 2, 4]);
+    let unknown = format!("AFTER {:036}", 1);
     for (from, error) in [
         ("TIME 1700000000", "seconds"),
         ("TIME 9000000000000", "future"),

@@ -148,3 +148,14 @@ fn seek_says_what_it_drops_or_repeats_and_skip_drops_only_one_event() {
         "moved the group; filter PREFIX a PREFIX b; dropped events 0; repeated events 5; unparked streams 0"
     );
 }
+
+#[test]
+fn a_narrower_filter_counts_as_dropping_and_a_skip_warns_of_a_split_transaction() {
+    let (server, mut client) = super::groups::start("", "");
+    client.store("EWRITE * KEY k EVENT a Debit EVENT b Credit");
+    client.store("EAPPEND c Other");
+    let preview = client.call("EGROUP SEEK g FROM CURRENT DRYRUN PREFIX b");
+    assert_eq!(crate::resp::Fields::int(&preview, "dropped"), 2);
+    assert!(lines(&server, "skip g 0 0").concat().contains("continues at sequence 1"));
+    assert_eq!(lines(&server, "skip g 0 1").len(), 1);
+}

@@ -19,9 +19,7 @@ use crate::cli::output::print_above;
 use crate::cli::tool::server_info::ServerInfo;
 use crate::data::peer::PeerError;
 use crate::data::peer::fields::{field, items};
-
-/// The position before all events, which an empty first dump reports.
-const START: Position = Position { time_ns: 0, partition: PartitionId::new(0), sequence: 0 };
+use crate::data::positions::BEFORE_ALL;
 
 /// The number of late events that are held back. Beyond it, their complete transactions become part of the dump.
 const LATE_EVENTS: usize = 500;
@@ -72,7 +70,7 @@ impl Reader<'_> {
                 ends.insert(id, part.last + 1);
             }
         }
-        self.last_position = read.with_position.then(|| self.filter.after.unwrap_or(START));
+        self.last_position = read.with_position.then(|| self.filter.after.unwrap_or(BEFORE_ALL));
         let mut late = Vec::<(TaggedEvent, Option<Position>)>::new();
         let (mut has_skipped, mut has_gap) = (false, false);
         loop {
@@ -137,7 +135,7 @@ impl Reader<'_> {
         let all = EAll { cursor: Cursor::default(), count: Some(PAGE_EVENTS) };
         let mut read = EAllFiltered::new(all, selector.into());
         read.is_ordered = true;
-        read.start = self.filter.after.filter(|it| *it != START).map(AllStart::Position);
+        read.start = self.filter.after.filter(|it| *it != BEFORE_ALL).map(AllStart::Position);
         read.filter.since_ms = self.filter.since;
         read
     }

@@ -3,9 +3,14 @@
 use std::io::{Write, stderr, stdout};
 
 use sierradb_io::Io;
-use sierradb_protocol::command::{EGroup, GroupSeek, GroupStart, GroupUpdate, RetryStream};
-use sierradb_protocol::reply::{GroupInfo, ParkedStream, ReplyError, SeekPreview, read_each};
-use sierradb_protocol::{ErrorCode, GroupName, PartitionId, StreamId, Value};
+use sierradb_protocol::command::{EGroup, EPScan, GroupSeek, GroupStart, GroupUpdate, RetryStream};
+use sierradb_protocol::reply::{
+    EventBatch, GroupInfo, ParkedStream, ReplyError, SeekPreview, read_each,
+};
+use sierradb_protocol::{
+    Command, ErrorCode, GroupName, PartitionId, PartitionSelector, Range, RangeStart, StreamId,
+    Value,
+};
 
 use super::args::{GroupAction, GroupArgs, RetryArgs, SeekArgs, SkipArgs};
 use super::print::{self, printable};
@@ -107,6 +112,15 @@ async fn act(io: &Io, mut action: GroupAction) -> Result<(), Failure> {
                 stdout(),
                 "skipped the event at sequence {sequence} of partition {partition}"
             )?;
+            if transaction_continues(peer, PartitionId::new(partition), sequence).await
+                == Some(true)
+            {
+                writeln!(
+                    stderr(),
+                    "warning: its transaction continues at sequence {}, and workers get the rest without it. To drop that too, pause the group and skip each event",
+                    sequence + 1
+                )?;
+            }
         }
         GroupAction::Resume(args) => {
             send_change(peer, EGroup::Resume(args.group), Failure::ChangeUnconfirmed).await?;
@@ -114,6 +128,23 @@ async fn act(io: &Io, mut action: GroupAction) -> Result<(), Failure> {
         }
     }
     Ok(())
+}
+
+/// Returns whether the next event is in the same transaction, or `None` if it does not exist or cannot be read.
+async fn transaction_continues(
+    peer: &mut Peer,
+    partition: PartitionId,
+    sequence: u64,
+) -> Option<bool> {
+    let range = Range { start: RangeStart::At(sequence), ..Range::ALL };
+    let scan = EPScan {
+        partition: PartitionSelector::Id(partition),
+        range,
+        is_reversed: false,
+        count: Some(2),
+    };
+    let events = EventBatch::read(&peer.ask(&Command::EPScan(scan)).await.ok()?).ok()?.events;
+    Some(events.first()?.transaction_id == events.get(1)?.transaction_id)
 }
 
 async fn seek(peer: &mut Peer, args: SeekArgs) -> Result<(), Failure> {
