@@ -3,12 +3,14 @@
 //! The reader reports the lines that it cannot parse. This module compares the other lines with each other and with the
 //! database. It assumes that each bad line will be corrected, so that one mistake is reported once.
 
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use indicatif::HumanCount;
-use sierradb_protocol::reply::TaggedEvent;
-use sierradb_protocol::{PartitionId, StreamId, Value};
+use sierradb_protocol::command::EScan;
+use sierradb_protocol::reply::{EventBatch, TaggedEvent};
+use sierradb_protocol::{Command, PartitionId, StreamId, Value};
 use uuid::Uuid;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -77,6 +79,9 @@ impl DryRun {
         let lines: Vec<_> = appends.iter().flat_map(|append| &append.lines).collect();
         let ends = ask_streams(&mut self.peer, &appends).await?;
         let (stored, extents) = ask_stored(&mut self.peer, &lines).await?;
+        for ((key, stream_id), _) in ends.iter().filter(|(_, it)| it.next > 0) {
+            self.load_key(*key, stream_id).await?;
+        }
         let mut postponed = Vec::new();
         for (line, stored) in lines.into_iter().zip(&stored) {
             self.events += u64::from(!line.is_placeholder());
@@ -103,6 +108,24 @@ impl DryRun {
         faults.dedup();
         self.errors += faults.len() as u64;
         Ok(faults)
+    }
+
+    /// Looks up the key under which the partition of `key` stores a stream, unless it is known.
+    async fn load_key(&mut self, key: Uuid, stream_id: &StreamId) -> Result<(), PeerError> {
+        let name = (PartitionId::of_key(key, self.peer.partitions), stream_id.clone());
+        let Entry::Vacant(entry) = self.streams.entry(name) else { return Ok(()) };
+        let scan = EScan {
+            stream_id: stream_id.clone(),
+            range: sierradb_protocol::Range::ALL,
+            is_reversed: true,
+            partition_key: Some(key),
+            count: Some(1),
+        };
+        let reply = self.peer.ask(&Command::EScan(scan)).await?;
+        if let Some(event) = EventBatch::read(&reply).ok().and_then(|mut it| it.events.pop()) {
+            entry.insert(Stream { key: event.partition_key, visible: 0..0, last_line: 0 });
+        }
+        Ok(())
     }
 
     /// Returns the result, with what a dry run cannot check.
@@ -150,10 +173,13 @@ impl DryRun {
         let (version, name) = (self.versions.of(line), line.event.stream_id.as_str());
         let stream = self.stream(line);
         if stream.key != line.partition_key {
+            let place = match stream.last_line {
+                0 => "in the database".to_owned(),
+                number => format!("on line {number}"),
+            };
             return Some(format!(
-                "stream {name} has another partition key on line {}, and both keys are in one partition; import into a \
-                 database with another partition.count",
-                stream.last_line
+                "stream {name} has another partition key {place}, and both keys are in one partition; import into a \
+                 database with another partition.count"
             ));
         }
         let (visible, previous) = (stream.visible.clone(), stream.last_line);

@@ -291,3 +291,12 @@ fn an_import_names_values_that_json_does_not_have() {
             .reports(remedy);
     }
 }
+
+#[test]
+fn a_dry_run_finds_a_stream_that_is_stored_under_another_key() {
+    let server = TestServer::with("partition.count = 1\nbucket.count = 1");
+    server.resp3().store("EWRITE * KEY other EVENT s E");
+    import(&server, &line("s", 1, 1), &["--dry-run"])
+        .exits(3)
+        .reports("another partition key in the database");
+}
