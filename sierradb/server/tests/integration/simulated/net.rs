@@ -113,8 +113,9 @@ impl ClusterLink for FilteredLink {
             return Err(SendError::Full);
         }
         let (mut body, flag) = (body.to_vec(), b"group-settings");
+        // The leader must not see support in its peers either, or it would enable the flag in a new cluster.
         if self.net.has_old_leader
-            && self.local() == LEADER
+            && (self.local() == LEADER || peer == LEADER)
             && let Some(at) = body.windows(flag.len()).position(|it| it == flag)
         {
             body[at] = b'x';
