@@ -149,14 +149,14 @@ fn keeps_groups_rules_and_users(release: &str) {
     run(dir, "verify single").exits(0);
     let process = start_node(&data, &GROWN_SETTINGS).ready();
     has_all(release, process.addr);
-    let groups = run(dir, &format!("group list --server {}", process.addr)).exits(0).stdout;
+    let groups = run(dir, &format!("group list --server {}", process.addr)).exits(0).text();
     assert!(groups.contains("mailer"), "{groups}");
     let mut client = Connection::open(process.addr).unwrap();
     assert!(matches!(client.ask("EGROUP PARKED mailer"), Reply::List(it) if it.len() == 1));
     if release == FOURTH_RELEASE {
         let info = client.ask("EGROUP INFO reminders");
         assert!(info.number("lanes") > 1 && info.number("delay") > 0, "{info:?}");
-        assert!(groups.contains("paused"), "{groups}");
+        assert!(groups.contains("'reminders' is paused"), "{groups}");
     }
     assert!(matches!(client.ask("ERETAIN LIST"), Reply::List(it) if it.len() == 1));
     assert_eq!(client.ask("AUTH reader example"), Reply::Text(b"OK".to_vec()));
