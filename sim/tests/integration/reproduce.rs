@@ -119,7 +119,7 @@ impl Values for Samples {
             "protover" => "3",
             "offset" => "4096",
             "log_index" => "2",
-            "position" if entry.command.name == "EWRITE" => "000000000000000000000000000000000000",
+            "position" if argument.token == Some("AFTER") => "000000000000000000000000000000000000",
             "cursor" | "index" | "position" | "default" => "0",
             _ if matches!(argument.kind, ArgumentKind::Integer | ArgumentKind::UnixTime) => "1",
             "stream_id" | "event_name" | "name" | "text" | "prefix" | "partition"

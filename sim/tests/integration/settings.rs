@@ -133,7 +133,11 @@ fn check(row: &str, sources: &Sources, chosen: &Values<'_>, expected: &str) {
     };
     assert_eq!(expected.split(" & ").find(|it| !holds(it)), None, "{row}\n{sources:?}\n{result:?}");
     let Ok(Config { warnings, shown, .. }) = result else { return };
-    assert_eq!(warnings.len(), expected.matches("warning ").count(), "{row}: {warnings:?}");
+    // `spread` puts another directory into the file if a variable or a flag has the chosen one.
+    let overrides_dir = chosen.contains_key("dir") && !sources.environment.is_empty();
+    assert_eq!(warnings.iter().any(|it| it.starts_with("ignoring dir")), overrides_dir, "{row}");
+    let count = expected.matches("warning ").count() + usize::from(overrides_dir);
+    assert_eq!(warnings.len(), count, "{row}: {warnings:?}");
     for (name, value) in documented().filter_map(|it| chosen.get_key_value(it.name)) {
         let is_secret = SECRETS.split(' ').any(|it| it == *name);
         assert_eq!(shown.get(name).map(String::as_str), (!is_secret).then_some(*value), "{row}");
