@@ -373,7 +373,14 @@ impl User {
         let mut words = vec![self.name.clone(), self.passwords.len().to_string()];
         words.extend(self.flags().map(str::to_owned));
         words.extend(streams.iter().map(StreamRule::text));
-        words.extend(self.commands.iter().map(|(parent, name)| format!("+{parent}|{name}")));
+        // Nodes of 0.7.0 compare this text too, and lack `SKIP`. The categories that grant `SEEK` grant it as well, so it
+        // is mentioned only if a rule has separated the two.
+        let (seek, skip) = (("EGROUP", "SEEK"), ("EGROUP", "SKIP"));
+        let commands = self.commands.iter().filter(|it| **it != skip);
+        words.extend(commands.map(|(parent, name)| format!("+{parent}|{name}")));
+        if self.commands.contains(&seek) != self.commands.contains(&skip) {
+            words.push("skip-differs".to_owned());
+        }
         words.join(" ")
     }
 

@@ -26,6 +26,13 @@ fn admits(users: &Users, name: &'static str, password: &'static str) -> bool {
 }
 
 #[test]
+fn the_default_user_has_the_same_digest_as_in_release_0_7_0() {
+    run(0, |host| async move {
+        assert_eq!(start(&host.boot(), "/a", "").await.unwrap().digest(), 4_876_369_399_229_715);
+    });
+}
+
+#[test]
 fn users_digest_depends_on_permissions_but_not_on_password_values_or_rule_order() {
     run(0, |host| async move {
         let io = host.boot();
@@ -34,7 +41,7 @@ fn users_digest_depends_on_permissions_but_not_on_password_values_or_rule_order(
         };
         let first = digest(format!("on {FOOBAR} ~a ~b +escan +eget")).await;
         assert_eq!(first, digest(format!("+eget ~b ~a {OTHER} +escan on")).await);
-        for more in ["off", OTHER, "%R~c", "-eget"] {
+        for more in ["off", OTHER, "%R~c", "-eget", "+egroup|skip"] {
             assert_ne!(first, digest(format!("on {FOOBAR} ~a ~b +escan +eget {more}")).await);
         }
     });
