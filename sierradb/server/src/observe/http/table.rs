@@ -293,6 +293,8 @@ pub const METRICS: &[Metric] = &[
 
 impl Snapshot {
     pub(super) async fn take(server: Arc<Shared>) -> Self {
+        // This search can take half a second, so it comes before the counters are read.
+        let groups = groups::backlogs(&server.groups).await;
         let (usage, lags) = (host::usage(&server.io).await, lag::measure(&server).await);
         let store = &server.database;
         let (nodes, buckets) =
@@ -301,8 +303,7 @@ impl Snapshot {
             (store.local().stats(), store.local().index_stats(), store.local().scrub_stats());
         let (streams, removals) =
             (store.local().stream_cache_stats(), store.local().removal_stats());
-        let (groups, rules) =
-            (groups::backlogs(&server.groups).await, report::lags(&server.removals));
+        let rules = report::lags(&server.removals);
         Self {
             server,
             usage,
