@@ -117,7 +117,8 @@ impl Client<'_> {
         }
         // `SEEK` writes the same note as `CREATE`, but must not bring the group back.
         let seek = "FROM MAP 0=0 DEFAULT 0 NAME a TAG b OR PREFIX c SINCE 1 NOPAYLOAD";
-        let after = format!("FROM AFTER {:036}", 1);
+        // The sequence is beyond the end, because the time of a trimmed event cannot always be checked.
+        let after = format!("FROM AFTER {:036x}", u32::MAX);
         for (subcommand, arguments) in [
             ("DELETE", ""),
             ("SEEK", seek),
