@@ -32,6 +32,7 @@ nav:
   - Getting started: index.md
   - Guides:
       - Concepts: guide/concepts.md
+      - Keys and key rules: guide/keys.md
       - Clients: guide/clients.md
       - Event sourcing: guide/event-sourcing.md
       - Finding events: guide/finding-events.md
@@ -39,7 +40,6 @@ nav:
       - Consumer groups: guide/consumer-groups.md
       - Erasing personal data: guide/personal-data.md
       - Trimming and retention: guide/retention.md
-      - Keys from names: guide/keys.md
       - Snapshots of aggregates: guide/snapshots.md
       - The Python library eventsourcing: guide/python.md
       - Embedding in Rust: guide/embedded.md
