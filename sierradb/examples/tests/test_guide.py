@@ -89,6 +89,13 @@ class GuideTest(TestCase):
                 self.assertEqual(output_of(*bank, server.address), STATEMENTS)
                 self.assertEqual(output_of(*banks[index - 1], server.address), "")
 
+    def test_a_transfer_under_the_default_key_rule_says_which_rule_to_choose(self) -> None:
+        for bank in programs("bank"):
+            with self.subTest(bank), Server() as server:
+                command = [*bank, server.address]
+                result = subprocess.run(command, capture_output=True, check=False, timeout=120)
+                self.assertIn(b"any streams. Choose single if one write must span", result.stderr)
+
     def test_the_readme_prints_the_same_balance_in_every_run(self) -> None:
         [program] = blocks("../README.md", "python")
         with Server() as server:

@@ -5,6 +5,9 @@ use sierradb_protocol::{CurrentVersion, ErrorCode, ExpectedVersion};
 
 use crate::error::ClientError;
 
+/// Continues the server's refusal of a write whose streams have different keys.
+const KEY_RULE_ADVICE: &str = ". Choose single if one write must span streams and one leader is enough, and otherwise the default. The rule is permanent: see sierradb/docs/guide/keys.md";
+
 /// Any error of the application, such as one of a [`Codec`](super::Codec).
 pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
@@ -196,6 +199,9 @@ impl Error {
             | ErrorCode::MisConf
             | ErrorCode::ReadErr
             | ErrorCode::WriteErr => Self::Unavailable { message, code },
+            ErrorCode::InvalidArg if message.contains("have different keys, but a write") => {
+                Self::Invalid { message: message + KEY_RULE_ADVICE, code }
+            }
             ErrorCode::Err | ErrorCode::NoProto | ErrorCode::InvalidArg | ErrorCode::ExecAbort => {
                 Self::Invalid { message, code }
             }

@@ -94,6 +94,10 @@ function fromReply(reply: string): Error {
   if (code === "NOTFOUND") return new NotFound(text, { code });
   if (code === "TIMEOUT") return new OutcomeUnknown(text, { code });
   if (/^(NOAUTH|WRONGPASS|NOPERM)$/.test(code)) return new Denied(text, { code });
+  if (code === "INVALIDARG" && text.includes("have different keys, but a write")) {
+    const advice = "Choose single if one write must span streams and one leader is enough, and otherwise the default";
+    return new Invalid(`${text}. ${advice}. The rule is permanent: see sierradb/docs/guide/keys.md`, { code });
+  }
   const isTemporary = /^(TRYAGAIN|CLUSTERDOWN|MISCONF|READERR|WRITEERR|ERR max number of clients)\b/.test(reply);
   return isTemporary ? new Unavailable(text, { code }) : new Invalid(text, { code });
 }

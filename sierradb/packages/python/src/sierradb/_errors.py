@@ -7,6 +7,10 @@ _WRONG_VERSION = re.compile(
     r"current stream version is (\w+) but expected (\w+) for partition key \S+ and stream id (.*)"
 )
 _BROKEN_CONDITION = re.compile(r"event (\d+) of partition ")
+_KEY_RULE_ADVICE = (
+    ". Choose single if one write must span streams and one leader is enough, and otherwise the "
+    "default. The rule is permanent: see sierradb/docs/guide/keys.md"
+)
 
 
 class Error(Exception):
@@ -113,6 +117,8 @@ _CLASSES: dict[str | None, type[Error]] = {
 
 
 def from_reply(code: str | None, text: str) -> Error:
+    if code == "INVALIDARG" and "have different keys, but a write" in text:
+        return Invalid(text + _KEY_RULE_ADVICE, code=code)
     if code != "WRONGVER":
         return _CLASSES.get(code, Invalid)(text, code=code)
     if match := _WRONG_VERSION.match(text):
