@@ -6,6 +6,7 @@ use std::process::Command;
 
 const README: &str = include_str!("../../../../../README.md");
 const GETTING_STARTED: &str = include_str!("../../../../docs/index.md");
+const PROCESS: &str = include_str!("../../../../docs/reference/process.md");
 
 #[test]
 fn readme_commands_print_the_documented_output() {
@@ -37,10 +38,10 @@ fn prints_what_it_shows(page: &str, at_least: usize) {
 }
 
 #[test]
-fn the_startup_log_matches_the_readme() {
+fn the_startup_log_matches_the_reference() {
     let shown =
-        examples(README).into_iter().find(|example| example.command.starts_with("sierradb --dir"));
-    let shown = shown.expect("the README shows a start").output;
+        examples(PROCESS).into_iter().find(|example| example.command.starts_with("sierradb --dir"));
+    let shown = shown.expect("the reference shows a start").output;
     let server = Server::start();
     let port = format!("127.0.0.1:{}", server.port);
     let log = server.process.log().replace(&port, "127.0.0.1:9090");
