@@ -13,8 +13,7 @@ jobs:
     timeout-minutes: 330
     steps:
       - uses: actions/checkout@v4
-      - run: rustup update stable
-      - run: rustup component add llvm-tools
+      - run: rustup default 1.95 && rustup component add llvm-tools
       - run: cargo install cargo-fuzz --locked
       # Failing seeds of earlier nights are tried again, and new fuzz inputs build on the old.
       - uses: actions/cache/restore@v4
@@ -26,6 +25,7 @@ jobs:
           key: nightly-${{ github.run_id }}-${{ github.run_attempt }}
           restore-keys: nightly-
       - run: sudo apt-get update && sudo apt-get install --yes redis-tools libhiredis-dev golang-go golang-github-gomodule-redigo-dev prometheus-redis-exporter
+      - run: pip install redis
       - run: cargo ci clients
       - run: ci/package/deb.sh && sudo dpkg --install target/deb/*.deb && sierradb --version
       - run: cargo ci nightly --hours 4
@@ -51,7 +51,7 @@ jobs:
     timeout-minutes: 60
     steps:
       - uses: actions/checkout@v4
-      - run: rustup update stable && rustup component add llvm-tools
+      - run: rustup default 1.95 && rustup component add llvm-tools
       - run: cargo ci coverage
       - if: always()
         uses: actions/upload-artifact@v4

@@ -2,7 +2,7 @@
 
 use crate::error::Failure;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::{Command, ExitStatus, Stdio};
 use std::time::Instant;
 
 /// Runs `program` in `dir` and shows its output. Fails if it exits unsuccessfully.
@@ -31,14 +31,14 @@ pub(crate) fn step_in(
     Ok(())
 }
 
-/// Runs a program in `dir` and writes its stdout and stderr to `log`. The exit status is printed but not checked.
+/// Runs a program in `dir` and writes its stdout and stderr to `log`. The exit status is returned, not checked.
 pub(crate) fn logged(
     dir: &Path,
     environment: &[(&str, &str)],
     program: &str,
     arguments: &[&str],
     log: &Path,
-) -> Result<(), Failure> {
+) -> Result<ExitStatus, Failure> {
     let command = line(program, arguments);
     println!("--- {command}");
     let started = Instant::now();
@@ -51,7 +51,7 @@ pub(crate) fn logged(
         .status()
         .map_err(|source| Failure::Start { command, source })?;
     println!("--- {status}, {:.1} s", started.elapsed().as_secs_f64());
-    Ok(())
+    Ok(status)
 }
 
 /// Runs `program` in `dir` quietly and returns what it printed on stdout.

@@ -60,6 +60,9 @@ fn failures(night: &Night) -> String {
     }
     let survivors = night.bugs.iter().filter(|bug| bug.seeds.is_none());
     text.extend(survivors.map(|bug| format!("- deliberate bug {} was not caught\n", bug.name)));
+    if night.has_failing_tests {
+        text.push_str("- the tests failed with their long searches; see `tests.log`\n");
+    }
     if !text.is_empty() {
         text.push('\n');
     }

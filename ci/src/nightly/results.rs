@@ -9,6 +9,7 @@ pub(crate) struct Night {
     pub(crate) commit: String,
     /// The total duration of the search.
     pub(crate) minutes: u64,
+    pub(crate) has_failing_tests: bool,
     pub(crate) lanes: Vec<Lane>,
     pub(crate) bugs: Vec<Bug>,
     /// The scores of the generated mutants as Markdown, or `None` if their measurement failed.
@@ -65,6 +66,7 @@ impl Night {
     /// Returns whether the search found no problems.
     pub(crate) fn is_clean(&self) -> bool {
         self.lanes.iter().all(|lane| lane.failing.is_empty() && lane.missed.is_empty())
+            && !self.has_failing_tests
             && self.score.is_some()
             && !self.bugs.is_empty()
             && self.bugs.iter().all(|bug| bug.seeds.is_some())

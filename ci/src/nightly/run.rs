@@ -42,7 +42,7 @@ fn parse_hours(text: &str) -> Result<Duration, String> {
     Ok(Duration::from_secs_f64(hours * 3_600.0))
 }
 
-/// Runs the simulator and the fuzzers for the given time, then writes the report. Fails if they found any problem.
+/// Runs the long tests, the simulator and the fuzzers, then writes the report. Fails if they found any problem.
 pub(crate) fn run(root: &Path, options: &Options) -> Result<(), Failure> {
     let start = Instant::now();
     let targets = fuzz::targets(root)?;
@@ -53,6 +53,10 @@ pub(crate) fn run(root: &Path, options: &Options) -> Result<(), Failure> {
     std::fs::create_dir_all(&search.out).map_err(Failure::file(&search.out))?;
     let mut night = Night { commit: search.commit.clone(), ..Night::default() };
     night.earlier = earlier(&search, &out.join(FAILING))?;
+    let long = [("SIERRADB_TEST_SEARCH", "long"), ("CARGO_PROFILE_DEV_OPT_LEVEL", "1")];
+    let tests = ["test", "--workspace", "--no-fail-fast"];
+    let status = shell::logged(root, &long, "cargo", &tests, &search.out.join("tests.log"))?;
+    night.has_failing_tests = !status.success();
     night.bugs = Bug::read_all(&search.step("mutants", &[], &sim::mutant_command(&[]))?);
     let sample = (options.hours.as_secs() * MUTANTS_PER_HOUR / 3_600).min(MAX_MUTANTS);
     let mutate = ["ci", "mutate", "--sample", &sample.to_string()].map(str::to_owned);

@@ -1,7 +1,7 @@
 //! Controls how many cases randomized tests try.
 //!
 //! A plain `cargo test` tries few seeds, inputs and process kills, so that it finishes quickly. With
-//! `SIERRADB_TEST_SEARCH=long`, which `.ci/run` sets, the same tests try more cases.
+//! `SIERRADB_TEST_SEARCH=long`, which the nightly run sets, the same tests try more cases.
 
 /// Returns `long` if `SIERRADB_TEST_SEARCH` is `long`, and `short` otherwise.
 ///

@@ -51,12 +51,6 @@ impl TestDir {
         Self(tempfile::tempdir().unwrap())
     }
 
-    /// Creates the directory below `SIERRADB_TEST_TMPFS` if that is set. Tests that kill a server use the disk.
-    pub(crate) fn in_memory() -> Self {
-        let root = std::env::var_os("SIERRADB_TEST_TMPFS");
-        root.map_or_else(Self::new, |root| Self(tempfile::tempdir_in(root).unwrap()))
-    }
-
     pub(crate) fn write(&self, name: &str, content: impl AsRef<[u8]>) {
         std::fs::write(self.join(name), content).unwrap();
     }

@@ -43,7 +43,7 @@ impl TestServer {
 
     /// Starts a server with these additional TOML settings.
     pub(crate) fn with(settings: &str) -> Self {
-        let dir = TestDir::in_memory();
+        let dir = TestDir::new();
         let server = launch(&dir, settings);
         Self { server: Some(server), dir, settings: settings.to_owned() }
     }

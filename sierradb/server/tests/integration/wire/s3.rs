@@ -30,7 +30,7 @@ struct Shop {
 
 impl Shop {
     fn start() -> Option<Self> {
-        let (s3, dir) = (Provider::minio()?, TestDir::in_memory());
+        let (s3, dir) = (Provider::minio()?, TestDir::new());
         let shop = Self { s3, server: Process::start(&dir, &[("SIERRA_BUCKET_COUNT", "1")]), dir };
         shop.server.resp3().store("EAPPEND person Named PAYLOAD Margarethe");
         shop.back_up(shop.s3.port).exits(0);
@@ -122,7 +122,7 @@ fn a_backup_that_release_0_7_0_wrote_to_s3_is_restored_with_all_events() {
             s3.send("PUT", &format!("/old/{}", entry.path().unwrap().display()), &bytes);
         }
     }
-    let dir = &TestDir::in_memory();
+    let dir = &TestDir::new();
     run_with(dir, s3.port, &[], "backup s3://backups/old/s3 --check").exits(0);
     run_with(dir, s3.port, &[], "restore s3://backups/old/s3 data").exits(0);
     let settings = [

@@ -26,7 +26,7 @@ impl Limited {
     }
 
     fn spawn(settings: &str) -> Self {
-        let dir = TestDir::in_memory();
+        let dir = TestDir::new();
         dir.write(
             "sierra.toml",
             format!("memory.limit_bytes = 268435456\nsegment.preallocate = 'reserve'\n{settings}"),

@@ -50,7 +50,7 @@ impl Provider {
         minio.envs([("MINIO_ROOT_USER", "saver"), ("MINIO_ROOT_PASSWORD", SECRET)]);
         minio
             .envs(["MINIO_UPDATE", "MINIO_CALLHOME_ENABLE", "MINIO_BROWSER"].map(|it| (it, "off")));
-        Some(Self::start(minio, TestDir::in_memory(), port))
+        Some(Self::start(minio, TestDir::new(), port))
     }
 
     fn start(mut command: Command, dir: TestDir, port: u16) -> Self {
