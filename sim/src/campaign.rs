@@ -16,7 +16,7 @@ use crate::roles::RoleKind;
 use crate::roles::table::Form;
 use crate::spec::RunSpec;
 use crate::swarm::Choices;
-use crate::violation::Violation;
+use crate::violation::{Checked, Violation};
 
 /// A kind of simulated system.
 #[derive(
@@ -145,7 +145,7 @@ pub struct MarkHits {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Outcome {
     /// The simulation's statistics, or the guarantee that it violated.
-    pub result: Result<Tally, Violation>,
+    pub result: Checked<Tally>,
     /// xxh3-128 hash of the trace; 0 after a panic.
     pub trace_hash: u128,
     /// The last lines of the trace, if requested.

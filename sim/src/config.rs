@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use sierradb_io::Prng;
 use sierradb_io::sim::{Knobs, SectorWrites, Seeded, SimConfig, Survival};
 
+use crate::roles::pick;
 use crate::workload::generate::PlacesSize;
 
 /// The class of disk faults that a run injects in addition to crashes.
@@ -257,8 +258,4 @@ fn segment_sizes(trouble: Trouble) -> &'static [u64] {
         | Trouble::Rot
         | Trouble::Garbage => &[64 << 10, 64 << 10, 64 << 10, 128 << 10, 256 << 10],
     }
-}
-
-fn pick<T: Copy>(draw: &mut Prng, items: &[T]) -> T {
-    *draw.pick(items).expect("a choice has items")
 }

@@ -13,7 +13,7 @@ use sierradb_io::sim::{SimConfig, SimHost};
 use crate::oracle::members::{Members, machine_of};
 use crate::oracle::quorum::Durable;
 use crate::reader::{compacted, noted};
-use crate::violation::{Checked, Violation};
+use crate::violation::Checked;
 
 /// The data directory of every server.
 pub const DIR: &str = "/data";
@@ -39,7 +39,7 @@ pub trait Device {
     ///
     /// # Errors
     /// Fails if the disks violate an invariant of membership changes.
-    fn refresh(&self) -> Result<bool, Violation> {
+    fn refresh(&self) -> Checked<bool> {
         Ok(true)
     }
 }
@@ -257,7 +257,7 @@ impl Device for Disks {
         self.changes.borrow().is_none().then(|| self.founders.borrow().iter().find_map(expanded))?
     }
 
-    fn refresh(&self) -> Result<bool, Violation> {
+    fn refresh(&self) -> Checked<bool> {
         if self.is_frozen.get() {
             return Ok(false);
         }

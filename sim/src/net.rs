@@ -20,7 +20,7 @@ use crate::workload::session::PORT;
 pub type WorldStream = Pieces<TcpStream>;
 
 /// Creates sockets on the turmoil host that runs the calling task.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct WorldNet {
     seed: u64,
     chunk_bytes: u32,
@@ -33,13 +33,7 @@ pub struct WorldNet {
 impl WorldNet {
     /// Creates a network whose sockets read at most `chunk_bytes` at once. Zero means no limit.
     pub fn new(seed: u64, chunk_bytes: u32) -> Self {
-        Self {
-            seed,
-            chunk_bytes,
-            streams: AtomicU64::new(0),
-            is_serving: Arc::default(),
-            losses: Arc::default(),
-        }
+        Self { seed, chunk_bytes, ..Self::default() }
     }
 
     /// Makes the network set `is_serving` once the client port accepts connections.
@@ -116,10 +110,7 @@ impl Net for WorldNet {
     fn resolve<'a>(&'a self, host: &'a str, port: u16) -> NetFut<'a, Vec<SocketAddr>> {
         Box::pin(async move {
             // Pass only simulated host names to turmoil, because an unknown name would abort the simulation.
-            let found = match is_host_name(host) {
-                true => Ok(turmoil::lookup(host)),
-                false => host.parse(),
-            };
+            let found = if is_host_name(host) { Ok(turmoil::lookup(host)) } else { host.parse() };
             let found = found.map(|ip| vec![SocketAddr::new(ip, port)]);
             found.map_err(|_| NetError {
                 op: "resolve",

@@ -72,7 +72,7 @@ fn narrow(number: u64) -> usize {
 }
 
 /// Returns a random element of `items`, which must not be empty.
-fn pick<T: Clone>(draw: &mut Prng, items: &[T]) -> T {
+pub(crate) fn pick<T: Clone>(draw: &mut Prng, items: &[T]) -> T {
     draw.pick(items).cloned().expect("a choice has items")
 }
 
@@ -88,7 +88,7 @@ fn focus<T: Clone>(spec: &RunSpec, name: &str, choices: &[T]) -> Vec<T> {
 
 impl Violation {
     /// Adds the request or step that caused the violation to its detail.
-    fn during(self, context: impl std::fmt::Display) -> Self {
+    pub(crate) fn during(self, context: impl std::fmt::Display) -> Self {
         Self { detail: format!("{context}: {}", self.detail), ..self }
     }
 }

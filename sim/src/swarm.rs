@@ -7,7 +7,7 @@ use sierradb_io::Prng;
 use crate::config::{Limits, Trouble};
 use crate::nemesis::act::{Act, Scheduled};
 use crate::nemesis::recipe::{self, Scene};
-use crate::roles::{self, RoleKind};
+use crate::roles::{self, RoleKind, pick};
 use crate::spec::{LARGE_NODES, Machine, RESERVE_BYTES, RunSpec, Settings};
 use crate::workload::draw;
 
@@ -16,10 +16,6 @@ const FAULTS_MS: u64 = 12_000;
 
 /// Choices for the initial number of servers. Repeated values are picked more often.
 const NODES: [u8; 16] = [1, 1, 1, 1, 1, 1, 1, 1, 2, 3, 3, 3, 3, 3, 4, 5];
-
-fn pick<T: Copy>(draw: &mut Prng, items: &[T]) -> T {
-    *draw.pick(items).expect("a choice has items")
-}
 
 /// Overrides for simulation parameters that are otherwise chosen at random from the seed.
 #[derive(Debug, Clone, Default)]

@@ -12,8 +12,8 @@ pub struct Violation {
     pub detail: String,
 }
 
-/// The result of a check.
-pub type Checked = Result<(), Violation>;
+/// The result of a check, or of a step that makes checks and returns a `T`.
+pub type Checked<T = ()> = Result<T, Violation>;
 
 impl Violation {
     /// Creates a violation with the signature `checker/code`.

@@ -137,10 +137,7 @@ impl Listener for OsListener {
                     Poll::Ready(accepted) => Poll::Ready(accepted.ok()),
                     Poll::Pending => Poll::Ready(None),
                 });
-            let is_told = match accepted.await {
-                Some((stream, _)) => stream.try_write(why).is_ok(),
-                None => false,
-            };
+            let is_told = accepted.await.is_some_and(|(stream, _)| stream.try_write(why).is_ok());
             *lock() = spare();
             had_spare && is_told
         })

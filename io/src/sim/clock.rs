@@ -25,7 +25,7 @@ const MILLION: i128 = 1_000_000;
 #[derive(Debug)]
 pub(crate) struct WorldClock(Mutex<ClockState>);
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct ClockState {
     /// The simulated time at `origin`.
     anchor_ns: u64,
@@ -52,17 +52,9 @@ impl WorldClock {
     pub(crate) fn new(config: &ClockConfig) -> Self {
         let wall = i128::from(config.epoch_ms) + i128::from(config.offset_ms);
         Self(Mutex::new(ClockState {
-            anchor_ns: 0,
-            origin: None,
-            seen_ns: 0,
-            has_runtimes: false,
-            is_stopped: false,
             drift_ppm: i128::from(config.drift_ppm),
-            local_base_ns: 0,
-            world_base_ns: 0,
             wall_base_ns: wall * MILLION,
-            frozen_until_ns: 0,
-            frozen_wall_ns: 0,
+            ..ClockState::default()
         }))
     }
 

@@ -2,7 +2,6 @@
 
 use std::task::Poll;
 
-use bytes::BytesMut;
 use sierradb_io::os::wait;
 use sierradb_protocol::Sink;
 

@@ -422,10 +422,7 @@ struct Usage<'a>(&'a str);
 
 impl fmt::Display for Usage<'_> {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match own_usage(self.0) {
-            Some(usage) => write!(formatter, ": {usage}"),
-            None => Ok(()),
-        }
+        own_usage(self.0).map_or(Ok(()), |usage| write!(formatter, ": {usage}"))
     }
 }
 

@@ -45,18 +45,14 @@ impl Exchange {
 }
 
 impl Connection {
-    pub(super) async fn open(io: &Io) -> Result<Self, Violation> {
+    pub(super) async fn open(io: &Io) -> Checked<Self> {
         let stream = io.net().connect("127.0.0.1", PORT).await;
         let stream = stream.map_err(|error| broken(Broken::Ended(error.to_string())))?;
         Ok(Self { wire: Wire::new(stream), resp: None, queue: None })
     }
 
     /// Sends a request in the RESP version `resp`, and waits for its reply.
-    pub(super) async fn ask(
-        &mut self,
-        command: AnyCommand,
-        resp: u8,
-    ) -> Result<Exchange, Violation> {
+    pub(super) async fn ask(&mut self, command: AnyCommand, resp: u8) -> Checked<Exchange> {
         if self.queue.is_none() && self.resp.replace(resp) != Some(resp) {
             self.call(&[words(&format!("HELLO {resp}"))]).await?;
         }
@@ -97,12 +93,12 @@ impl Connection {
         Ok(())
     }
 
-    async fn call(&mut self, requests: &[Vec<Bytes>]) -> Result<Value, Violation> {
+    async fn call(&mut self, requests: &[Vec<Bytes>]) -> Checked<Value> {
         self.wire.send(requests).await.map_err(broken)?;
         self.reply().await
     }
 
-    async fn reply(&mut self) -> Result<Value, Violation> {
+    async fn reply(&mut self) -> Checked<Value> {
         loop {
             let silent = || Violation::new("liveness", "stuck", "the server did not reply");
             match within_ms(PATIENCE_MS, self.wire.next())

@@ -113,7 +113,7 @@ impl Bundle {
     ///
     /// # Errors
     /// Fails if the store does not open, or if a crash changes the recovered sequences.
-    pub fn recover(&self) -> Result<u64, Violation> {
+    pub fn recover(&self) -> Checked<u64> {
         let options = self.options();
         let (first, operations) = self.start(&options, None);
         if let Err(error) = &first {
@@ -183,7 +183,7 @@ impl Log {
     ///
     /// # Errors
     /// Fails at the first acknowledged event that is not at its reported position.
-    pub fn check(&self, ops: &[Op]) -> Result<u64, Violation> {
+    pub fn check(&self, ops: &[Op]) -> Checked<u64> {
         let mut checked = 0;
         for op in ops {
             let (Some(partition), Some(first)) = (op.partition, op.sequence) else { continue };

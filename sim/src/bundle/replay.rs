@@ -90,7 +90,7 @@ impl Replay<'_> {
         let mut server = self.start(config).await?;
         for step in steps {
             match *step {
-                Step::Send(id, op) => self.send(id, op).await.map_err(|it| during(op, it))?,
+                Step::Send(id, op) => self.send(id, op).await.map_err(|it| it.during(op))?,
                 Step::Skip(id, op, reason) => self.skip(id, op, reason).await?,
                 Step::Close(id) => drop(self.connections.remove(&id)),
                 Step::Restore(events) => {
@@ -118,7 +118,7 @@ impl Replay<'_> {
         Ok(())
     }
 
-    async fn start(&self, config: &Config) -> Result<Server, Violation> {
+    async fn start(&self, config: &Config) -> Checked<Server> {
         let started = Server::start(self.io.clone(), config.clone()).await;
         started.map_err(|error| Violation::new("recovery", "not-opened", error.to_string()))
     }
@@ -146,7 +146,7 @@ impl Replay<'_> {
         }
         match self.judge.check(&exchange) {
             Some(Ok(())) => {}
-            Some(Err(violation)) => self.report.fail(during(op, violation)),
+            Some(Err(violation)) => self.report.fail(violation.during(op)),
             None => *self.report.unchecked.entry(op.name()).or_default() += 1,
         }
         if exchange.command.spec().name == "QUIT" {
@@ -173,7 +173,7 @@ impl Replay<'_> {
     }
 
     /// Sends a request that restores bundled data, and returns whether it has succeeded.
-    async fn restore(&mut self, command: Option<AnyCommand>) -> Result<bool, Violation> {
+    async fn restore(&mut self, command: Option<AnyCommand>) -> Checked<bool> {
         let outcome = match command {
             Some(command) => self.ask(OWN, command, 3).await?.outcome(),
             None => "invalid name",
@@ -186,12 +186,7 @@ impl Replay<'_> {
         Ok(outcome == "ok")
     }
 
-    async fn ask(
-        &mut self,
-        id: ConnectionId,
-        command: AnyCommand,
-        resp: u8,
-    ) -> Result<Exchange, Violation> {
+    async fn ask(&mut self, id: ConnectionId, command: AnyCommand, resp: u8) -> Checked<Exchange> {
         let mut connection = match self.connections.remove(&id) {
             Some(connection) => connection,
             None => Connection::open(&self.io).await?,
@@ -215,10 +210,6 @@ impl Replay<'_> {
             );
         }
     }
-}
-
-fn during(op: &Op, violation: Violation) -> Violation {
-    Violation { detail: format!("{op}: {}", violation.detail), ..violation }
 }
 
 /// Returns the write that stores `events` again.

@@ -11,7 +11,7 @@ use crate::bundle::record::Record;
 use crate::bundle::{replay, variations};
 use crate::files;
 use crate::lane::everything::{self, Options};
-use crate::violation::Violation;
+use crate::violation::Checked;
 
 #[derive(Debug, clap::Args)]
 pub(super) struct ReproduceArgs {
@@ -108,7 +108,7 @@ fn look_at_data(bundle: &Bundle, record: &Record, log: &Log) -> u32 {
         return 0;
     }
     say(&format!("data     {} events in {} partitions", log.events.len(), log.partitions.len()));
-    let told = |found: Result<u64, Violation>, good: &str| match found {
+    let told = |found: Checked<u64>, good: &str| match found {
         Ok(count) => {
             say(&format!("         {count} {good}"));
             0

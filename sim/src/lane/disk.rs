@@ -95,7 +95,7 @@ pub(super) struct Run<'a> {
 ///
 /// # Errors
 /// Returns the first violation.
-pub async fn run(host: SimHost, spec: &DiskSpec) -> Result<Report, Violation> {
+pub async fn run(host: SimHost, spec: &DiskSpec) -> Checked<Report> {
     let mut run = Run::new(host, spec);
     let outcome = run.cycles().await;
     let report = Report {
@@ -202,11 +202,7 @@ impl<'a> Run<'a> {
     }
 
     /// Opens the store. Returns `None` if opening fails and an injected fault can explain it.
-    async fn open(
-        &self,
-        io: sierradb_io::Io,
-        watch: &Watch,
-    ) -> Result<Option<Database>, Violation> {
+    async fn open(&self, io: sierradb_io::Io, watch: &Watch) -> Checked<Option<Database>> {
         let is_bounded = self.spec.trouble == Trouble::Crashes;
         let read_limit = if is_bounded { self.start_limit() } else { u64::MAX };
         let opened = Database::open_with(io, &self.dir, self.options.clone()).await;

@@ -66,17 +66,15 @@ fn met_expectations(ledger: &Ledger, op: OpId, acked: &Acked) -> Checked {
 ///
 /// # Errors
 /// Fails if the event was never submitted, or has moved or changed.
-pub fn seen(ledger: &mut Ledger, seen: &Seen) -> Result<OpId, Violation> {
+pub fn seen(ledger: &mut Ledger, seen: &Seen) -> Checked<OpId> {
     let (op, nth) = invention::origin(ledger, seen)?;
     let known = ledger.op_mut(op);
     if let Some(at) = known.timestamps.get_mut(nth) {
         let before = at.replace(seen.timestamp_ns);
-        require(
-            before.is_none_or(|before| before == seen.timestamp_ns),
-            "acked",
-            "timestamp",
-            || format!("event {:032x}: {} ns, before {before:?}", seen.id, seen.timestamp_ns),
-        )?;
+        let is_unchanged = before.is_none_or(|before| before == seen.timestamp_ns);
+        require(is_unchanged, "acked", "timestamp", || {
+            format!("event {:032x}: {} ns, before {before:?}", seen.id, seen.timestamp_ns)
+        })?;
     }
     if let Some(id) = seen.transaction_id {
         let before = *known.transaction_id.get_or_insert(id);

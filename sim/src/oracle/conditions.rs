@@ -14,7 +14,7 @@ use super::ghost::Ghost;
 use super::ledger::{GENERATED_ID, OpId};
 use super::removals::Position;
 use crate::history::{Draft, Expected, Failure, Seen};
-use crate::violation::{Checked, Violation, require};
+use crate::violation::{Checked, require};
 use crate::workload::answer;
 use crate::workload::judge::World;
 
@@ -128,7 +128,7 @@ impl Conditional {
         floor: u64,
         code: ErrorCode,
         text: &str,
-    ) -> Result<bool, Violation> {
+    ) -> Checked<bool> {
         world.advance()?;
         let submission = std::rc::Rc::clone(&world.ledger.borrow().op(self.op).submission);
         let (partition, ghost) = (submission.partition, world.ghost.borrow());

@@ -184,10 +184,8 @@ fn is_nonzero(host: &SimHost, path: &Path, offset: u64) -> bool {
 }
 
 fn require_file(host: &SimHost, path: &Path, empty_len: u64) -> Checked {
-    require(
-        host.read_durable(path, 0, &mut []) > Some(empty_len),
-        "fallbacks",
-        "not-written",
-        || format!("{} is missing or empty on machine {}", path.display(), host.config().host),
-    )
+    let is_written = host.read_durable(path, 0, &mut []) > Some(empty_len);
+    require(is_written, "fallbacks", "not-written", || {
+        format!("{} is missing or empty on machine {}", path.display(), host.config().host)
+    })
 }

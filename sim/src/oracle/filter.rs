@@ -8,7 +8,7 @@ use sierradb_protocol::{Filter, Selector};
 use super::ghost::Ghost;
 use super::order::key;
 use crate::history::Seen;
-use crate::violation::{Checked, Violation, require};
+use crate::violation::{Checked, require};
 use crate::workload::judge::World;
 
 /// Nanoseconds in a millisecond.
@@ -81,7 +81,7 @@ impl Wanted {
     ///
     /// # Errors
     /// Fails if the event does not match the filter, or has a payload that was not requested.
-    pub fn complete(&self, world: &World, mut event: Seen) -> Result<Seen, Violation> {
+    pub fn complete(&self, world: &World, mut event: Seen) -> Checked<Seen> {
         let is_right =
             self.passes(&event) && (!self.filter.omits_payload || event.payload.is_empty());
         require(is_right, "filter", "unwanted", || {

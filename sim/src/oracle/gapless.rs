@@ -33,12 +33,10 @@ impl Progress {
         })?;
         *version += 1;
         let before = self.keys.insert(stream.clone(), seen.partition_key);
-        require(
-            seen.version == 0 || before == Some(seen.partition_key),
-            "gapless",
-            "log/key",
-            || format!("stream {stream:?}: version {} has a new partition key", seen.version),
-        )
+        let keeps_key = seen.version == 0 || before == Some(seen.partition_key);
+        require(keeps_key, "gapless", "log/key", || {
+            format!("stream {stream:?}: version {} has a new partition key", seen.version)
+        })
     }
 
     /// Rewinds the expected sequence and version after `seen`, the last event of the log, was rolled back.

@@ -72,7 +72,7 @@ impl<D: Device> Image for Durable<'_, D> {
 }
 
 /// An incrementally read copy of the durable log.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Ghost {
     readers: Vec<(PathBuf, LogReader)>,
     progress: Progress,
@@ -130,22 +130,7 @@ fn readers(dir: &Path, buckets: u16) -> Vec<(PathBuf, LogReader)> {
 impl Ghost {
     /// Creates an empty model of the database in `dir`.
     pub fn new(dir: &Path, buckets: u16) -> Self {
-        Self {
-            readers: readers(dir, buckets),
-            tips: BTreeMap::new(),
-            segment_ends: BTreeMap::new(),
-            reopened: BTreeSet::new(),
-            progress: Progress::default(),
-            events: BTreeMap::new(),
-            ids: BTreeMap::new(),
-            generated: Vec::new(),
-            frames: Vec::new(),
-            steps: BTreeMap::new(),
-            timeline: Timeline::default(),
-            notes: Notes::default(),
-            removals: Removals::new(buckets),
-            redacted: BTreeSet::new(),
-        }
+        Self { readers: readers(dir, buckets), removals: Removals::new(buckets), ..Self::default() }
     }
 
     /// Reads the frames that became durable since the last call.
@@ -230,11 +215,7 @@ impl Ghost {
         Ok(())
     }
 
-    fn next_frame(
-        &mut self,
-        device: &impl Device,
-        bucket: usize,
-    ) -> Result<Option<StoredFrame>, Violation> {
+    fn next_frame(&mut self, device: &impl Device, bucket: usize) -> Checked<Option<StoredFrame>> {
         let Some((dir, reader)) = self.readers.get_mut(bucket) else { return Ok(None) };
         let before = device.may_take_back().then(|| reader.clone());
         match reader.next_frame(&Durable { device, dir }) {
@@ -350,17 +331,13 @@ impl Ghost {
         for (sequence, (id, version, _)) in acked.sequences.clone().zip(&acked.events) {
             let found =
                 self.events.get(id).map(|seen| (seen.partition, seen.sequence, seen.version));
-            require(
-                found == Some((partition, sequence, *version)),
-                "ghost-local",
-                "not-durable",
-                || {
-                    format!(
-                        "event {id:032x} was acknowledged at {partition}/{sequence}; the disk {}",
-                        told(found)
-                    )
-                },
-            )?;
+            let is_durable = found == Some((partition, sequence, *version));
+            require(is_durable, "ghost-local", "not-durable", || {
+                format!(
+                    "event {id:032x} was acknowledged at {partition}/{sequence}; the disk {}",
+                    told(found)
+                )
+            })?;
         }
         Ok(())
     }

@@ -45,7 +45,7 @@ pub struct Batch {
 }
 
 /// The model's record of one delivery.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Lease {
     consumer: String,
     received_ms: u64,
@@ -214,13 +214,8 @@ impl GroupModel {
             received_ms: self.clock_ms.unwrap_or_else(now_ms),
             renewed_ms: sent_ms,
             duration_ms: self.lease_ms,
-            backoff_until_ms: 0,
-            failed_id: 0,
             all_ids: batch.events.iter().map(|it| it.id).collect(),
-            left_ms: None,
-            was_ended: false,
-            tries: 0,
-            ids: Vec::new(),
+            ..Lease::default()
         };
         self.leases.insert((lane, number), lease);
         self.check_backoffs(batch)?;

@@ -2,13 +2,13 @@
 
 use super::ledger::{Fate, Ledger, OpId};
 use crate::history::{Draft, Seen, Submission};
-use crate::violation::Violation;
+use crate::violation::{Checked, Violation};
 
 /// Returns the submission that an event came from, and the event's index in it.
 ///
 /// # Errors
 /// Fails if the event was never submitted, was rejected on every attempt, or differs in any byte.
-pub fn origin(ledger: &Ledger, seen: &Seen) -> Result<(OpId, usize), Violation> {
+pub fn origin(ledger: &Ledger, seen: &Seen) -> Checked<(OpId, usize)> {
     let candidates = ledger.submissions_of(seen.id);
     let mut difference = "no client submitted this event id".to_owned();
     let unnamed = ledger.unnamed(&seen.metadata).filter(|_| candidates.is_empty());

@@ -186,11 +186,7 @@ impl Members {
 
     /// Checks the state file. Returns the id of the replica that was deleted from this disk since the last read, if
     /// any.
-    fn read_state(
-        &mut self,
-        key: (usize, u16),
-        image: &Durable<'_>,
-    ) -> Result<Option<u64>, Violation> {
+    fn read_state(&mut self, key: (usize, u16), image: &Durable<'_>) -> Checked<Option<u64>> {
         let ((machine, bucket), state) = (key, noted(image));
         let Some(disk) = self.disks.get_mut(&key) else { return Ok(None) };
         let replica = state.map(|state| state.replica).filter(|id| *id != 0);
@@ -216,12 +212,10 @@ impl Members {
                 "machine {machine} would restart with membership change {index} of bucket {bucket}, but its log has another entry there"
             )
         })?;
-        require(
-            replica.is_none_or(|id| !self.ended.contains(&(bucket, id))),
-            "members",
-            "id-again",
-            || format!("replica {replica:x?} of bucket {bucket} was deleted but reappeared"),
-        )?;
+        let is_new = replica.is_none_or(|id| !self.ended.contains(&(bucket, id)));
+        require(is_new, "members", "id-again", || {
+            format!("replica {replica:x?} of bucket {bucket} was deleted but reappeared")
+        })?;
         Ok(before.filter(|_| before != replica))
     }
 

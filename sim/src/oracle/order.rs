@@ -45,7 +45,7 @@ pub fn position(ghost: &Ghost, event: &Seen) -> Position {
 ///
 /// # Errors
 /// Fails if the log gives the event another position.
-pub fn check_position(ghost: &Ghost, id: u128, reply: &Value) -> Result<Position, Violation> {
+pub fn check_position(ghost: &Ghost, id: u128, reply: &Value) -> Checked<Position> {
     let (told, stored) =
         (read_positioned(reply), ghost.events().get(&id).map(|it| position(ghost, it)));
     stored.filter(|_| told == Ok(stored)).ok_or_else(|| {

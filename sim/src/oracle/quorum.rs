@@ -153,7 +153,7 @@ impl<'a> Logs<'a> {
     ///
     /// # Errors
     /// Fails if two logs differ or one is invalid.
-    pub fn require_equal(&self) -> Result<Stored, Violation> {
+    pub fn require_equal(&self) -> Checked<Stored> {
         let mut stored = Stored::new();
         for bucket in self.holders.keys().copied() {
             let mut first: Option<Vec<Placed>> = None;
@@ -161,18 +161,14 @@ impl<'a> Logs<'a> {
                 let log = self.whole(machine, bucket)?;
                 let known = first.get_or_insert_with(|| log.clone());
                 let differs = known.iter().zip(&log).position(|(a, b)| a != b);
-                require(
-                    differs.is_none() && known.len() == log.len(),
-                    "segments-equal",
-                    "log",
-                    || {
-                        format!(
-                            "bucket {bucket}: replica {number} has {} events and the first replica has {}; they differ at {differs:?}",
-                            log.len(),
-                            known.len()
-                        )
-                    },
-                )?;
+                let is_equal = differs.is_none() && known.len() == log.len();
+                require(is_equal, "segments-equal", "log", || {
+                    format!(
+                        "bucket {bucket}: replica {number} has {} events and the first replica has {}; they differ at {differs:?}",
+                        log.len(),
+                        known.len()
+                    )
+                })?;
             }
             let events = first.unwrap_or_default().into_iter();
             stored.extend(events.map(|(_, place, id)| (place, id)));
@@ -180,7 +176,7 @@ impl<'a> Logs<'a> {
         Ok(stored)
     }
 
-    fn whole(&self, machine: &SimHost, bucket: u16) -> Result<Vec<Placed>, Violation> {
+    fn whole(&self, machine: &SimHost, bucket: u16) -> Checked<Vec<Placed>> {
         let (image, mut reader) = (self.image(machine, bucket), LogReader::new(bucket));
         let mut log = Vec::new();
         let mut next: BTreeMap<u16, u64> = BTreeMap::new();

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::ghost::Ghost;
 use super::removals::{Floors, Position, Window};
 use crate::history::Seen;
-use crate::violation::{Checked, Violation, require};
+use crate::violation::{Checked, require};
 
 /// A read of one partition, or of one stream in it. Its positions are sequences or versions.
 #[derive(Debug, Clone, Copy)]
@@ -61,7 +61,7 @@ impl Read<'_> {
         &self,
         range: Range<u64>,
         events: impl Iterator<Item = &'e Seen>,
-    ) -> Result<u64, Violation> {
+    ) -> Checked<u64> {
         let (mut events, mut passed) = (events.peekable(), 0);
         let detail = |at| {
             format!(
@@ -75,12 +75,8 @@ impl Read<'_> {
                 self.window().check(event)?;
                 continue;
             }
-            require(
-                stored.is_some_and(|it| self.window().may_hide(it)),
-                "trimmed",
-                "missing",
-                || detail(Some(position)),
-            )?;
+            let may_be_hidden = stored.is_some_and(|it| self.window().may_hide(it));
+            require(may_be_hidden, "trimmed", "missing", || detail(Some(position)))?;
             passed += 1;
         }
         let extra = events.next().map(|it| self.position_of(it));

@@ -47,7 +47,7 @@ use crate::lane::everything::fleet::{Halt, Standing};
 use crate::mutants::{Mutant, server};
 use crate::oracle::ledger::Fate;
 use crate::spec::RunSpec;
-use crate::violation::{Checked, Violation};
+use crate::violation::Checked;
 
 #[rustfmt::skip]
 pub(super) const BUGS: &[Mutant] = &[
@@ -151,8 +151,8 @@ async fn repair_redacted(seat: &Seat, mut older: Vec<Directory>) -> Checked {
 fn on_bench<T: Send>(
     seat: &Seat,
     seed: u64,
-    work: impl AsyncFnOnce(&mut Bench) -> Result<T, Violation> + Send,
-) -> Result<T, Violation> {
+    work: impl AsyncFnOnce(&mut Bench) -> Checked<T> + Send,
+) -> Checked<T> {
     let finished = bench::run(seed, &seat.host.config().mutants, work);
     for (name, count) in finished.counts {
         (0..count).for_each(|_| seat.stage.count(name));

@@ -51,7 +51,7 @@ pub(super) fn run_apart<T: Send, F: Future<Output = T>>(
 pub(super) const PORT: u16 = 9_090;
 
 /// Loads the configuration of a scratch server, with these further lines of TOML.
-pub(super) fn configure(settings: &str) -> Result<Config, Violation> {
+pub(super) fn configure(settings: &str) -> Checked<Config> {
     let text = format!("dir = '{DIR}'\nnetwork.client_address = '127.0.0.1:{PORT}'\n{settings}");
     let file = Some(ConfigFile { name: "scratch.toml".to_owned(), text });
     let machine = Machine { cores: 2, process_id: 1, ..Machine::default() };
@@ -63,12 +63,12 @@ pub(super) fn configure(settings: &str) -> Result<Config, Violation> {
 pub(super) struct Client(Wire<Box<dyn Stream>>);
 
 impl Client {
-    pub(super) async fn connect(io: &Io) -> Result<Self, Violation> {
+    pub(super) async fn connect(io: &Io) -> Checked<Self> {
         Ok(Self(Wire::new(io.net().connect("127.0.0.1", PORT).await.map_err(broken)?)))
     }
 
     /// Sends a request and returns its reply, which may be an error.
-    pub(super) async fn ask(&mut self, line: &str) -> Result<Value, Violation> {
+    pub(super) async fn ask(&mut self, line: &str) -> Checked<Value> {
         self.0.send(&[words(line)]).await.map_err(broken)?;
         self.0.next().await.map_err(broken)
     }
@@ -77,11 +77,7 @@ impl Client {
 impl Scratch {
     /// Starts a server with `reserve_bytes` as `storage.min_free_bytes`, on a new machine with the same deliberate bugs
     /// enabled as the host `like`.
-    pub(super) async fn start(
-        like: &SimHost,
-        seed: u64,
-        reserve_bytes: u64,
-    ) -> Result<Self, Violation> {
+    pub(super) async fn start(like: &SimHost, seed: u64, reserve_bytes: u64) -> Checked<Self> {
         let mutants = like.config().mutants.clone();
         let host = SimHost::new(seed, SimConfig { host: 201, mutants, ..SimConfig::default() });
         host.make_dir(DIR);
@@ -93,12 +89,12 @@ impl Scratch {
         Ok(scratch)
     }
 
-    pub(super) async fn free_bytes(&self) -> Result<u64, Violation> {
+    pub(super) async fn free_bytes(&self) -> Checked<u64> {
         Ok(self.io.disk().space(Path::new(DIR)).await.map_err(broken)?.free_bytes)
     }
 
     /// Sends a request that must succeed.
-    pub(super) async fn ask(&mut self, line: &str) -> Result<Value, Violation> {
+    pub(super) async fn ask(&mut self, line: &str) -> Checked<Value> {
         match self.client.ask(line).await? {
             Value::Error { code, text } => {
                 let detail = format!("{line:.80} got {code} {text}");

@@ -18,7 +18,7 @@ use crate::lane::everything::fleet::{Fleet, Launch, Standing};
 use crate::net::WorldNet;
 use crate::oracle::mandates;
 use crate::spec::RunSpec;
-use crate::violation::{Checked, Violation};
+use crate::violation::Checked;
 use crate::workload::answer::{self, Awaited};
 use crate::workload::ask::single_append;
 use crate::workload::plan::{EventPlan, Expect};
@@ -145,7 +145,7 @@ impl Seat {
         code: ErrorCode,
         text: &str,
         was_healthy: bool,
-    ) -> Result<bool, Violation> {
+    ) -> Checked<bool> {
         match code {
             ErrorCode::ReadErr => self.stage.world.read_failed(None, text).map(|()| true),
             ErrorCode::TryAgain if self.may_be_unconfirmed(text) => Ok(true),
@@ -229,7 +229,7 @@ impl Seat {
     }
 
     /// Records the `EAPPEND` of a small event in the ledger. The caller must send it and report its outcome.
-    pub(super) fn submit(&self, key: u32, stream: u32) -> Result<(Command, Awaited), Violation> {
+    pub(super) fn submit(&self, key: u32, stream: u32) -> Checked<(Command, Awaited)> {
         let step = self.appends.replace(self.appends.get() + 1);
         single_append(
             &self.stage.world,
@@ -245,12 +245,7 @@ impl Seat {
     ///
     /// # Errors
     /// Fails if the reply violates a guarantee. `NOPERM` is accepted, and means that the event must never be stored.
-    pub async fn append(
-        &self,
-        link: &mut Link,
-        key: u32,
-        stream: u32,
-    ) -> Result<Option<Value>, Violation> {
+    pub async fn append(&self, link: &mut Link, key: u32, stream: u32) -> Checked<Option<Value>> {
         let (world, (command, awaited)) = (&self.stage.world, self.submit(key, stream)?);
         let Awaited::Append { attempt, .. } = awaited else { return Ok(None) };
         let reply = link.ask(command.to_args()).await;
@@ -273,7 +268,7 @@ impl Seat {
     ///
     /// # Errors
     /// Fails if the logs violate a guarantee.
-    pub async fn halt_all(&self) -> Result<Option<Halted<'_>>, Violation> {
+    pub async fn halt_all(&self) -> Checked<Option<Halted<'_>>> {
         let turn = self.fleet().turn().await;
         let memory = members::Memory::of(self).await;
         if self.stage.is_quiet() || self.stage.world.trouble == Trouble::Rot {

@@ -19,7 +19,7 @@ use crate::oracle::members::machine_of;
 use crate::oracle::quorum::Durable;
 use crate::reader::noted;
 use crate::spec::RunSpec;
-use crate::violation::{Checked, Violation, require};
+use crate::violation::{Checked, require};
 use crate::workload::stage::{now_ms, sleep_ms};
 
 #[rustfmt::skip]
@@ -121,7 +121,7 @@ async fn append(seat: &Seat, key: u32) -> Checked {
 
 /// Returns the machines of the bucket's voters that have been healthy and connected since `since_ms`, or an empty list
 /// if they are not a majority.
-fn healthy_majority(seat: &Seat, bucket: u16, since_ms: u64) -> Result<Vec<usize>, Violation> {
+fn healthy_majority(seat: &Seat, bucket: u16, since_ms: u64) -> Checked<Vec<usize>> {
     let fleet = seat.fleet();
     let (voters, count) = voters(seat, bucket)?;
     let mut healthy: Vec<usize> = Vec::new();
@@ -141,7 +141,7 @@ fn healthy_majority(seat: &Seat, bucket: u16, since_ms: u64) -> Result<Vec<usize
 }
 
 /// Returns the member machines that host an undamaged voter of `bucket`, and the bucket's total number of voters.
-fn voters(seat: &Seat, bucket: u16) -> Result<(Vec<usize>, usize), Violation> {
+fn voters(seat: &Seat, bucket: u16) -> Checked<(Vec<usize>, usize)> {
     let (fleet, disks) = (seat.fleet(), &seat.stage.world.disks);
     let mut machines = fleet.with_standing(Standing::Member);
     if !disks.refresh()? {

@@ -10,7 +10,7 @@ use sierradb_io::sim::SimHost;
 use super::cluster::{Cluster, append, failed};
 use super::net::ROUND_TRIP;
 use crate::roles::reply::number;
-use crate::violation::{Checked, Violation};
+use crate::violation::Checked;
 
 /// The promised time from the failure of one node until all other nodes accept appends to all buckets.
 pub const FAILOVER_MAX: Duration = Duration::from_secs(2);
@@ -32,7 +32,7 @@ pub(super) struct Messages {
     pub(super) per_append: f64,
 }
 
-pub(super) async fn messages(cluster: &Cluster) -> Result<Messages, Violation> {
+pub(super) async fn messages(cluster: &Cluster) -> Checked<Messages> {
     let take = || cluster.net.messages.swap(0, Ordering::Relaxed) as f64;
     take();
     cluster.sleep(WINDOW).await;
@@ -63,7 +63,7 @@ async fn append_for_a_window(cluster: &Cluster, node: u16) -> Checked {
 ///
 /// # Errors
 /// Fails if the cluster does not start, or if appends do not resume.
-pub fn failover(seed: u64, nodes: u8, fault: fn(&SimHost)) -> Result<Duration, Violation> {
+pub fn failover(seed: u64, nodes: u8, fault: fn(&SimHost)) -> Checked<Duration> {
     Cluster::run(seed, nodes, async |cluster| {
         // These appends make every node remember the old leaders.
         append_everywhere(cluster, None).await?;
@@ -76,10 +76,7 @@ pub fn failover(seed: u64, nodes: u8, fault: fn(&SimHost)) -> Result<Duration, V
     })
 }
 
-async fn append_everywhere(
-    cluster: &Cluster,
-    except: Option<usize>,
-) -> Result<Duration, Violation> {
+async fn append_everywhere(cluster: &Cluster, except: Option<usize>) -> Checked<Duration> {
     let start = cluster.now();
     let retry = async |node, bucket| {
         let mut client = cluster.connect(node).await?;

@@ -56,8 +56,8 @@ impl Cluster {
     pub(super) fn run<T>(
         seed: u64,
         nodes: u8,
-        body: impl AsyncFnOnce(&Self) -> Result<T, Violation>,
-    ) -> Result<T, Violation> {
+        body: impl AsyncFnOnce(&Self) -> Checked<T>,
+    ) -> Checked<T> {
         run(seed, async |world| {
             let nodes = u16::from(nodes);
             // The sockets of a machine without power must stay open.
@@ -84,7 +84,7 @@ impl Cluster {
         })
     }
 
-    async fn start(&self, node: u16, host: &SimHost) -> Result<Server, Violation> {
+    async fn start(&self, node: u16, host: &SimHost) -> Checked<Server> {
         let text = format!(
             "dir = '{DIR}'
              node = {{ count = {}, index = {node} }}
@@ -132,7 +132,7 @@ impl Cluster {
         self.net.io.sleep(duration).await;
     }
 
-    pub(super) async fn connect(&self, node: u16) -> Result<Client, Violation> {
+    pub(super) async fn connect(&self, node: u16) -> Checked<Client> {
         let stream = self.net.direct.connect("127.0.0.1", FIRST_CLIENT_PORT + node).await;
         let mut client =
             Client { io: self.net.io.clone(), wire: Wire::new(stream.map_err(failed)?) };
@@ -141,7 +141,7 @@ impl Cluster {
     }
 
     /// Returns the first partition of a bucket in which `node` has `role`, if there is one.
-    pub(super) async fn partition(&self, node: u16, role: Role) -> Result<Option<u16>, Violation> {
+    pub(super) async fn partition(&self, node: u16, role: Role) -> Checked<Option<u16>> {
         let mut client = self.connect(node).await?;
         let layout = client.ask("HELLO 3 LAYOUT").await?;
         let has = |map: &Value, key, item: u16| {
@@ -164,7 +164,7 @@ impl Cluster {
 
 impl Client {
     /// Sends a request whose arguments are separated by spaces. An error reply is a violation.
-    pub(super) async fn ask(&mut self, line: &str) -> Result<Value, Violation> {
+    pub(super) async fn ask(&mut self, line: &str) -> Checked<Value> {
         let words = line.split(' ').map(|it| Bytes::copy_from_slice(it.as_bytes())).collect();
         self.wire.send(&[words]).await.map_err(failed)?;
         match self.io.timeout(WAIT_MAX, self.wire.next()).await {

@@ -10,7 +10,7 @@ use super::cluster::{Client, Cluster, EVENTS, Role, SETTLE, append, failed, scan
 use super::net::ROUND_TRIP;
 use super::report::Figure;
 use crate::roles::reply::{field, items, text};
-use crate::violation::{Violation, require};
+use crate::violation::{Checked, require};
 
 /// Each command's name, and the most round trips that it may take on nine nodes without faults.
 const PROMISED: [(&str, u8, Probe); 13] = [
@@ -55,11 +55,11 @@ enum Probe {
 ///
 /// # Errors
 /// Fails if the cluster does not start, or a server panics.
-pub fn round_trips(seed: u64, nodes: u8) -> Result<Vec<(Figure, u8)>, Violation> {
+pub fn round_trips(seed: u64, nodes: u8) -> Checked<Vec<(Figure, u8)>> {
     Cluster::run(seed, nodes, measure)
 }
 
-pub(super) async fn measure(cluster: &Cluster) -> Result<Vec<(Figure, u8)>, Violation> {
+pub(super) async fn measure(cluster: &Cluster) -> Checked<Vec<(Figure, u8)>> {
     let mut client = cluster.connect(0).await?;
     client.ask("EGROUP CREATE all FROM 0").await?;
     client.ask("EGROUP CREATE new FROM LATEST").await?;
@@ -73,7 +73,7 @@ pub(super) async fn measure(cluster: &Cluster) -> Result<Vec<(Figure, u8)>, Viol
 }
 
 impl Probe {
-    async fn slowest(self, cluster: &Cluster) -> Result<Duration, Violation> {
+    async fn slowest(self, cluster: &Cluster) -> Checked<Duration> {
         let (count, mut slowest) = (cluster.nodes.min(ENTRY_NODES_MAX), None);
         for node in (0..count).map(|nth| nth * cluster.nodes / count) {
             let mut partitions = Vec::new();
@@ -95,12 +95,7 @@ impl Probe {
         slowest.ok_or_else(|| failed("no node is a follower"))
     }
 
-    async fn send(
-        self,
-        cluster: &Cluster,
-        node: u16,
-        partition: u16,
-    ) -> Result<Duration, Violation> {
+    async fn send(self, cluster: &Cluster, node: u16, partition: u16) -> Checked<Duration> {
         let mut client = cluster.connect(node).await?;
         let (line, events) = match self {
             Self::Append => (append(partition), 1),
@@ -142,7 +137,7 @@ async fn time(
     mut client: Client,
     line: &str,
     events: usize,
-) -> Result<Duration, Violation> {
+) -> Checked<Duration> {
     let start = cluster.now();
     let reply = client.ask(line).await?;
     let is_event = *field(&reply, "event_id") != Value::Null;

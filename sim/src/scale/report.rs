@@ -20,7 +20,7 @@ pub struct Figure {
     /// The name of the measurement.
     pub name: &'static str,
     /// The number, or the reason why the command failed.
-    pub value: Result<f64, Violation>,
+    pub value: Checked<f64>,
 }
 
 /// The figures for each number of nodes.

@@ -118,14 +118,14 @@ pub fn seen(event: &TaggedEvent) -> Seen {
 ///
 /// # Errors
 /// Fails if the frame is malformed.
-pub fn pushed(frame: &Value) -> Result<Option<Seen>, Violation> {
+pub fn pushed(frame: &Value) -> Checked<Option<Seen>> {
     let fault = unreadable(frame);
     let Frame::Event { event, .. } = Frame::read(frame).map_err(fault)? else { return Ok(None) };
     Ok(Some(framed(*event, frame)?))
 }
 
 /// Converts a pushed event for the checkers, adding the tags and the erased flag, which [`Frame`] does not parse.
-pub(crate) fn framed(event: Event, frame: &Value) -> Result<Seen, Violation> {
+pub(crate) fn framed(event: Event, frame: &Value) -> Checked<Seen> {
     let fault = unreadable(frame);
     let event = TaggedEvent::new(event, read_frame_tags(frame).map_err(fault)?);
     Ok(Seen { is_erased: read_frame_erased(frame).map_err(fault)?, ..seen(&event) })
@@ -230,7 +230,7 @@ pub fn take(stage: &Stage, client: usize, awaited: Awaited, value: &Value) -> Ch
 ///
 /// # Errors
 /// Fails if `value` is not a scan reply.
-pub fn batch(value: &Value, is_backward: bool) -> Result<(Vec<Seen>, bool), Violation> {
+pub fn batch(value: &Value, is_backward: bool) -> Checked<(Vec<Seen>, bool)> {
     let batch = TaggedBatch::read(value).map_err(unreadable(value))?;
     let mut events: Vec<_> = batch.events.iter().map(seen).collect();
     if is_backward {
@@ -265,7 +265,7 @@ pub(crate) fn multi(answer: &MultiAppended, is_duplicate: bool) -> (u16, Acked) 
 }
 
 /// Combines the per-event replies of an `EXEC`, and checks that their sequences are consecutive.
-fn executed(value: &Value, is_duplicate: bool) -> Result<(u16, Acked), Violation> {
+fn executed(value: &Value, is_duplicate: bool) -> Checked<(u16, Acked)> {
     let fault = unreadable(value);
     let items = value.items().map_err(fault)?;
     let events = items.iter().map(Appended::read).collect::<Result<Vec<_>, _>>().map_err(fault)?;

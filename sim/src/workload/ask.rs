@@ -14,6 +14,7 @@ use sierradb_protocol::{
 use uuid::Uuid;
 
 use super::answer::{Awaited, Shape};
+use super::convert::stream_id;
 use super::generate::Home;
 use super::judge::{Scan, World};
 use super::payload::payload;
@@ -23,7 +24,7 @@ use crate::config::Trouble;
 use crate::history::{Draft, Expected, StreamKey, Submission};
 use crate::oracle::ledger::{Fate, OpId};
 use crate::oracle::times::Searched;
-use crate::violation::Violation;
+use crate::violation::{Checked, Violation};
 
 /// Identifies a planned request by client, step and index within the step. It is used to make event ids and payloads
 /// unique.
@@ -47,7 +48,7 @@ const MS: u64 = 1_000_000;
 /// The base of client-supplied timestamps, in milliseconds since 1970.
 const EPOCH_MS: u64 = 1_700_000_000_000;
 
-type Prepared = Result<Vec<(Command, Awaited)>, Violation>;
+type Prepared = Checked<Vec<(Command, Awaited)>>;
 
 pub(super) fn prepare(session: &mut Session, step: u32, nth: u32, request: &Request) -> Prepared {
     let stage = std::rc::Rc::clone(&session.stage);
@@ -94,7 +95,7 @@ pub fn single_append(
     step: u32,
     key: u32,
     plan: EventPlan,
-) -> Result<(Command, Awaited), Violation> {
+) -> Checked<(Command, Awaited)> {
     let origin = Origin { client: client as u64, step: step.into(), nth: 0 };
     let submission = submission(world, origin, key, &[plan], 0);
     let (partition, partition_key) = (submission.partition, submission.partition_key);
@@ -255,7 +256,7 @@ fn append(session: &mut Session, world: &World, op: OpId, is_queued: bool) -> Pr
     Ok(vec![(command, Awaited::Append { attempt, partition, shape })])
 }
 
-fn event(draft: &Draft) -> Result<AppendEvent, Violation> {
+fn event(draft: &Draft) -> Checked<AppendEvent> {
     let name = EventName::new(draft.name.as_str())
         .map_err(|error| Violation::new("workload", "event-name", error.to_string()))?;
     let mut event = AppendEvent::new(stream_id(&draft.stream)?, name);
@@ -272,18 +273,13 @@ fn event(draft: &Draft) -> Result<AppendEvent, Violation> {
     Ok(event)
 }
 
-fn stream_id(name: &str) -> Result<StreamId, Violation> {
-    StreamId::new(name).map_err(|error| Violation::new("workload", "stream-id", error.to_string()))
-}
-
-fn read(world: &World, request: &Request) -> Result<Option<(Command, Awaited)>, Violation> {
+fn read(world: &World, request: &Request) -> Checked<Option<(Command, Awaited)>> {
     let ledger = world.ledger.borrow();
-    let stream =
-        |key: u32, stream: u32| -> Result<(StreamKey, StreamId, Option<Uuid>), Violation> {
-            let place = world.places.stream_at(key, stream);
-            let id = stream_id(&place.1)?;
-            Ok((place, id, Some(world.places.home_at(key).key)))
-        };
+    let stream = |key: u32, stream: u32| -> Checked<(StreamKey, StreamId, Option<Uuid>)> {
+        let place = world.places.stream_at(key, stream);
+        let id = stream_id(&place.1)?;
+        Ok((place, id, Some(world.places.home_at(key).key)))
+    };
     let partition = |key: u32| world.places.home_at(key).partition;
     let selector = |partition: u16| PartitionSelector::Id(PartitionId(partition));
     let range = |scan: &Scan| Range {

@@ -159,7 +159,7 @@ impl<'a> Client<'a> {
     ///
     /// # Errors
     /// Fails if the result violates a guarantee.
-    pub async fn read_event(&self, id: u128) -> Result<Option<Option<Seen>>, Violation> {
+    pub async fn read_event(&self, id: u128) -> Checked<Option<Option<Seen>>> {
         let pinned = self.world.ledger.borrow().place(id).map(|place| place.partition);
         match self.db.read_event(Uuid::from_u128(id)).await {
             Ok(found) => {
@@ -195,7 +195,7 @@ impl<'a> Client<'a> {
         start: u64,
         count: usize,
         is_backward: bool,
-    ) -> Result<Option<(u64, bool)>, Violation> {
+    ) -> Checked<Option<(u64, bool)>> {
         let floor = self.world.ledger.borrow().sequence_floor(partition);
         let range = range(start, count, is_backward);
         let batch = match self.db.read_partition(PartitionId(partition), range).await {
@@ -232,7 +232,7 @@ impl<'a> Client<'a> {
         start: u64,
         count: usize,
         is_backward: bool,
-    ) -> Result<Option<(u64, bool)>, Violation> {
+    ) -> Checked<Option<(u64, bool)>> {
         let floor = self.world.ledger.borrow().version_floor(stream);
         let range = range(start, count, is_backward);
         let id = stream_id(&stream.1)?;
@@ -261,7 +261,7 @@ impl<'a> Client<'a> {
     ///
     /// # Errors
     /// Fails if the result violates a guarantee.
-    pub async fn stream_end(&self, stream: &StreamKey) -> Result<Option<u64>, Violation> {
+    pub async fn stream_end(&self, stream: &StreamKey) -> Checked<Option<u64>> {
         let floor = self.world.ledger.borrow().version_floor(stream);
         let id = stream_id(&stream.1)?;
         match self.db.stream_version(PartitionId(stream.0), &id).await {
@@ -281,7 +281,7 @@ impl<'a> Client<'a> {
     ///
     /// # Errors
     /// Fails if the result violates a guarantee.
-    pub fn partition_end(&self, partition: u16) -> Result<Option<u64>, Violation> {
+    pub fn partition_end(&self, partition: u16) -> Checked<Option<u64>> {
         let floor = self.world.ledger.borrow().sequence_floor(partition);
         match self.db.partition_sequence(PartitionId(partition)) {
             Ok(last) => {

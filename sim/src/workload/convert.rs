@@ -8,7 +8,7 @@ use sierradb::{
 use uuid::Uuid;
 
 use crate::history::{Acked, Draft, Expected, Failure, Seen, Submission};
-use crate::violation::Violation;
+use crate::violation::{Checked, Violation};
 
 pub(super) fn ascending(events: &[EventRecord], is_backward: bool) -> Vec<Seen> {
     let mut events: Vec<Seen> = events.iter().map(seen).collect();
@@ -23,18 +23,18 @@ pub(super) fn range(start: u64, count: usize, is_backward: bool) -> ReadRange {
     ReadRange { direction, ..ReadRange::from(start, count) }
 }
 
-pub(super) fn stream_id(name: &str) -> Result<StreamId, Violation> {
+pub(super) fn stream_id(name: &str) -> Checked<StreamId> {
     StreamId::new(name).map_err(|error| Violation::new("workload", "stream-id", error.to_string()))
 }
 
-pub(super) fn transaction(submission: &Submission) -> Result<Transaction, Violation> {
+pub(super) fn transaction(submission: &Submission) -> Checked<Transaction> {
     let drafts = submission.events.iter().map(draft).collect::<Result<Vec<_>, _>>()?;
     let key = Uuid::from_u128(submission.partition_key);
     Transaction::from_drafts(key, PartitionId(submission.partition), drafts)
         .map_err(|error| Violation::new("workload", "transaction", error.to_string()))
 }
 
-pub(super) fn draft(draft: &Draft) -> Result<EventDraft, Violation> {
+pub(super) fn draft(draft: &Draft) -> Checked<EventDraft> {
     let event_name = EventName::new(draft.name.as_str())
         .map_err(|error| Violation::new("workload", "event-name", error.to_string()))?;
     Ok(EventDraft {

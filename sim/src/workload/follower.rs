@@ -81,7 +81,7 @@ impl Follower {
     ///
     /// # Errors
     /// Fails if a stream id is invalid.
-    pub fn ask(&mut self, world: &World) -> Result<Command, Violation> {
+    pub fn ask(&mut self, world: &World) -> Checked<Command> {
         let ledger = world.ledger.borrow();
         let floor = |source: &Source| match source {
             Source::Stream(stream) => ledger.version_floor(stream),
@@ -96,7 +96,7 @@ impl Follower {
         }
     }
 
-    fn ask_for_streams(&self, world: &World) -> Result<Command, Violation> {
+    fn ask_for_streams(&self, world: &World) -> Checked<Command> {
         let (mut sources, mut entries) = (Vec::new(), Vec::new());
         for source in &self.sources {
             let Source::Stream(stream) = source else { continue };
@@ -116,7 +116,7 @@ impl Follower {
     }
 
     /// Subscribes as a plain Redis client would, with the resume position in the channel name.
-    fn ask_for_channel(&mut self) -> Result<Command, Violation> {
+    fn ask_for_channel(&mut self) -> Checked<Command> {
         let source = self.sources.first();
         let next = source.and_then(|source| self.subscription.next(source));
         let name = match source {

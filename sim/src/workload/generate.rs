@@ -125,10 +125,7 @@ impl Places {
         let events = (0..count)
             .map(|nth| {
                 let stream = draw.pick(&home.streams).cloned().unwrap_or_default();
-                let len = match largest {
-                    Some(bytes) => bytes,
-                    None => self.payload_len(draw),
-                };
+                let len = largest.unwrap_or_else(|| self.payload_len(draw));
                 let next = ledger.version_floor(&(home.partition, stream.clone()));
                 Draft {
                     id: self.event_id(draw, &home, op, nth),

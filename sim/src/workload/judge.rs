@@ -133,7 +133,7 @@ impl World {
     ///
     /// # Errors
     /// Fails if the durable log is invalid.
-    pub fn pass_trimmed(&self, partition: u16, start: u64, end: u64) -> Result<u64, Violation> {
+    pub fn pass_trimmed(&self, partition: u16, start: u64, end: u64) -> Checked<u64> {
         let pass = || self.ghost.borrow().removals.window().pass(partition, start, end);
         if self.has_removals && pass() < end {
             self.advance()?;
@@ -300,7 +300,7 @@ impl World {
     ///
     /// # Errors
     /// Fails if the event was never submitted, has moved, or is not durable.
-    pub fn event(&self, seen: &Seen) -> Result<OpId, Violation> {
+    pub fn event(&self, seen: &Seen) -> Checked<OpId> {
         if self.ledger.borrow().place(seen.id).is_none() {
             // Read the disks first: the event may have a server-generated id that the ledger lacks, or may have
             // replaced an uncommitted frame.
@@ -347,19 +347,14 @@ impl World {
     ///
     /// # Errors
     /// Fails if the durable log is invalid.
-    pub fn may_be_trimmed(&self, id: u128) -> Result<bool, Violation> {
+    pub fn may_be_trimmed(&self, id: u128) -> Checked<bool> {
         let position = self.ghost.borrow().events().get(&id).map(Seen::position);
         let Some((partition, sequence)) = position else { return Ok(false) };
         Ok(self.pass_trimmed(partition, sequence, sequence + 1)? > sequence)
     }
 
     /// Returns the sequences of a scan's events, plus those of the trimmed events that it may have skipped.
-    fn with_trimmed(
-        &self,
-        scan: &Scan,
-        events: &[Seen],
-        has_more: bool,
-    ) -> Result<Vec<u64>, Violation> {
+    fn with_trimmed(&self, scan: &Scan, events: &[Seen], has_more: bool) -> Checked<Vec<u64>> {
         let first = events.first().filter(|_| scan.is_backward && has_more);
         let (mut next, mut sequences) = (first.map_or(scan.start, |it| it.sequence), Vec::new());
         for event in events {
@@ -377,12 +372,7 @@ impl World {
     ///
     /// # Errors
     /// Fails if the result violates a guarantee.
-    pub fn partition_scanned(
-        &self,
-        scan: &Scan,
-        events: &[Seen],
-        has_more: bool,
-    ) -> Result<u64, Violation> {
+    pub fn partition_scanned(&self, scan: &Scan, events: &[Seen], has_more: bool) -> Checked<u64> {
         let positions = self.with_trimmed(scan, events, has_more)?;
         let end = self.check_scan(scan, &positions, has_more)?;
         let mut origins = Vec::with_capacity(events.len());
@@ -403,12 +393,7 @@ impl World {
     ///
     /// # Errors
     /// Fails if the result violates a guarantee.
-    pub fn stream_scanned(
-        &self,
-        scan: &Scan,
-        events: &[Seen],
-        has_more: bool,
-    ) -> Result<u64, Violation> {
+    pub fn stream_scanned(&self, scan: &Scan, events: &[Seen], has_more: bool) -> Checked<u64> {
         let positions: Vec<u64> = events.iter().map(|seen| seen.version).collect();
         let end = self.check_scan(scan, &positions, has_more)?;
         for seen in events {
@@ -487,7 +472,7 @@ impl World {
         require(is_it, "acked", "described", || format!("wrong last event of {stream:?}: {info:?}"))
     }
 
-    fn check_scan(&self, scan: &Scan, positions: &[u64], has_more: bool) -> Result<u64, Violation> {
+    fn check_scan(&self, scan: &Scan, positions: &[u64], has_more: bool) -> Checked<u64> {
         let first = positions.first().copied().unwrap_or(scan.start);
         let end = positions.last().map_or(scan.start, |last| last + 1);
         gapless::batch(&scan.what, first, positions.iter().copied())?;
@@ -510,7 +495,7 @@ impl World {
 
     /// Checks that a scan which claims to have reached the end includes all events known before the request. Called
     /// after the other scan checks, because their violations are more specific.
-    fn check_end(&self, scan: &Scan, end: u64, has_more: bool) -> Result<u64, Violation> {
+    fn check_end(&self, scan: &Scan, end: u64, has_more: bool) -> Checked<u64> {
         if self.trouble != Trouble::Lying && (scan.is_backward || !has_more) {
             damage::not_silently_cut(&scan.what, end, scan.floor)?;
         }

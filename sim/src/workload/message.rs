@@ -7,7 +7,7 @@ use serde_json::Value;
 use uuid::Uuid;
 
 use crate::history::Seen;
-use crate::violation::Violation;
+use crate::violation::{Checked, Violation};
 
 /// A parsed pub/sub message.
 pub(crate) enum Message {
@@ -23,7 +23,7 @@ const NANOS_PER_MILLI: u64 = 1_000_000;
 ///
 /// # Errors
 /// Fails if the message is neither an event nor an error.
-pub(crate) fn read(text: &[u8]) -> Result<Message, Violation> {
+pub(crate) fn read(text: &[u8]) -> Checked<Message> {
     let shown = || String::from_utf8_lossy(text).chars().take(300).collect::<String>();
     let broken = || Violation::new("wire", "message", shown());
     let fields: Value = serde_json::from_slice(text).map_err(|_| broken())?;

@@ -548,7 +548,7 @@ impl Session {
         step: u32,
         nth: u32,
         request: &Request,
-    ) -> Result<Vec<(Command, Awaited)>, Violation> {
+    ) -> Checked<Vec<(Command, Awaited)>> {
         super::ask::prepare(self, step, nth, request)
     }
 }

@@ -114,7 +114,7 @@ impl StreamTour {
 }
 
 /// Resolves a listed stream, and checks that it exists in the durable log with this partition key.
-fn stream(world: &World, id: &Bytes, key: Uuid) -> Result<StreamKey, Violation> {
+fn stream(world: &World, id: &Bytes, key: Uuid) -> Checked<StreamKey> {
     let name = String::from_utf8_lossy(id).into_owned();
     let mut ghost = world.ghost.borrow_mut();
     ghost.advance(&world.disks, &world.ledger.borrow())?;

@@ -2,7 +2,6 @@
 //! `sim/tests/integration/conformance`.
 
 use std::path::Path;
-use std::sync::Arc;
 
 use tempfile::TempDir;
 

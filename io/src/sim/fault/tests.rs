@@ -1,4 +1,3 @@
-use std::path::Path;
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};

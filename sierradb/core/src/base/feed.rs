@@ -18,7 +18,7 @@ use super::note::count_with_hidden;
 use super::order::OrderClock;
 
 /// The watermarks of all partitions, and the other state that the buckets of a database share.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Feed {
     partitions: Vec<Cell>,
     /// Wakes the tasks that watch all partitions.
@@ -46,12 +46,8 @@ impl Feed {
     pub(crate) fn new(partition_count: u16) -> Self {
         Self {
             partitions: (0..partition_count).map(|_| Cell::default()).collect(),
-            any: Notify::new(),
-            clock: Arc::default(),
-            features: AtomicU32::new(0),
             visible_count: partition_count,
-            noted: Notify::new(),
-            is_salting: AtomicBool::new(false),
+            ..Self::default()
         }
     }
 

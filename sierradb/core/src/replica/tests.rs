@@ -4,10 +4,11 @@ use std::time::Duration;
 
 use sierradb_io::Io;
 use sierradb_io::sim::{CrashKind, CrashPoint, Fault, SimHost};
-use sierradb_protocol::{ExpectedVersion, PartitionId, StreamId};
+use sierradb_protocol::{ExpectedVersion, PartitionId};
 use uuid::Uuid;
 
 use super::*;
+use crate::segment::testing::new_event;
 use crate::verify::report::{Soundness, VerifyOptions};
 use crate::verify::run::verify;
 use crate::{AppendError, Arrival, Database, DatabaseOptions, NewEvent, ReadRange, Transaction};
@@ -45,13 +46,8 @@ async fn open(io: &Io, own: u64) -> (Database, ReplicaLog) {
 
 fn event(number: u32, len: usize) -> Transaction {
     let event = NewEvent {
-        event_id: Uuid::from_u128(u128::from(number)),
-        stream_id: StreamId::new("account").unwrap(),
-        stream_version: ExpectedVersion::Any,
         event_name: "Paid".to_owned(),
-        timestamp: 1,
-        payload: vec![7; len],
-        metadata: Vec::new(),
+        ..new_event(u128::from(number), "account", vec![7; len])
     };
     Transaction::new(Uuid::nil(), PartitionId::new(0), [event]).unwrap()
 }

@@ -5,9 +5,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::FutureExt;
 use sierradb_io::File;
+use sierradb_protocol::{ExpectedVersion, StreamId};
+use uuid::Uuid;
 
 use super::file::{ActiveSegment, SegmentHeader};
 use super::frame::{self, Frame, FrameKind, LogEntry};
+use crate::base::transaction::NewEvent;
 use crate::cache::testing::MemFile;
 
 /// A segment under construction and its bytes.
@@ -60,4 +63,17 @@ pub(crate) fn file(bytes: Vec<u8>) -> Arc<dyn File> {
 /// Polls `future` once and returns its output. Panics if it is not ready.
 pub(crate) fn now<T>(future: impl Future<Output = T>) -> T {
     future.now_or_never().expect("memory answers at once")
+}
+
+/// Returns an event without metadata that expects any version of its stream.
+pub(crate) fn new_event(event_id: u128, stream: &str, payload: Vec<u8>) -> NewEvent {
+    NewEvent {
+        event_id: Uuid::from_u128(event_id),
+        stream_id: StreamId::new(stream).unwrap(),
+        stream_version: ExpectedVersion::Any,
+        event_name: "Happened".into(),
+        timestamp: 1,
+        payload,
+        metadata: vec![],
+    }
 }

@@ -17,8 +17,8 @@ use crate::segment::event_codec::{EventFlags, NewEventRef, encode_transaction};
 use crate::segment::file::{ActiveSegment, SegmentFile, SegmentHeader};
 use crate::segment::frame::{self, Frame, LogEntry};
 use crate::segment::reader::FrameReader;
-use crate::segment::testing::TestSegment;
-use crate::{Database, DatabaseOptions, ExpectedVersion, NewEvent, StreamId, Transaction};
+use crate::segment::testing::{TestSegment, new_event};
+use crate::{Database, DatabaseOptions, Transaction};
 
 const DIR: &str = "/data";
 
@@ -43,15 +43,7 @@ async fn filled(host: &SimHost) -> Io {
     for n in 0..600_u128 {
         let stream = format!("stream-{}", n % 7);
         let key = sierradb_protocol::id::default_partition_key(stream.as_bytes());
-        let event = NewEvent {
-            event_id: Uuid::from_u128(n + 1),
-            stream_id: StreamId::new(stream.as_str()).unwrap(),
-            stream_version: ExpectedVersion::Any,
-            event_name: "Happened".into(),
-            timestamp: 1,
-            payload: vec![7; 800],
-            metadata: vec![],
-        };
+        let event = new_event(n + 1, stream.as_str(), vec![7; 800]);
         pending.push(db.begin_append(Transaction::new(key, key, vec![event]).unwrap()));
     }
     for answer in pending {

@@ -10,9 +10,8 @@ use sierradb_io::sim::{Fault, OpFault, Target, run};
 use sierradb_io::{DiskOp, Io};
 use uuid::Uuid;
 
-use crate::support::one_event;
+use crate::support::{DIR, one_event};
 
-const DIR: &str = "/data";
 const MIB: u64 = 1 << 20;
 
 fn options(bucket_count: u16) -> DatabaseOptions {

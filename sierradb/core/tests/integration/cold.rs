@@ -9,8 +9,8 @@ use sierradb_io::sim::{Fault, Latency, OpFault, SimConfig, SimHost, Target, run_
 use sierradb_io::{DiskOp, Io};
 use uuid::Uuid;
 
-use crate::support::one_event;
 use crate::support::transaction::events;
+use crate::support::{boot_and_open, one_event};
 
 const TIMEOUT: Duration = Duration::from_secs(8);
 const KEY: Uuid = Uuid::from_u128(1);
@@ -34,8 +34,7 @@ fn with_sealed_segments<F: Future<Output = ()> + Send + 'static>(
     let latency = Some(Latency { base_us: 2_000, per_mib_us: 0, tail_us: 0 });
     let slow = SimConfig { latency, cache_miss_permille: 1_000, ..SimConfig::default() };
     run_with(1, slow, |host| async move {
-        let io = host.boot();
-        let db = Database::open_with(io.clone(), Path::new("/data"), options()).await.unwrap();
+        let (io, db) = boot_and_open(&host, options()).await;
         for first in (1..611).step_by(10) {
             db.append_events(events(KEY, first..first + 10, 1_000)).await.unwrap();
         }

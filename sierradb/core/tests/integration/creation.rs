@@ -8,7 +8,7 @@ use sierradb_io::Io;
 use sierradb_io::sim::{CrashKind, CrashPoint, SimConfig, SimHost, Survival, run, run_with};
 use uuid::Uuid;
 
-use crate::support::one_event;
+use crate::support::{one_event, small_options};
 
 const DIR: &str = "/srv/events/data";
 
@@ -16,13 +16,7 @@ const DIR: &str = "/srv/events/data";
 const MOST_OPERATIONS: u64 = 60;
 
 async fn open(io: Io) -> Database {
-    let options = DatabaseOptions {
-        partition_count: 1,
-        bucket_count: 1,
-        segment_size_bytes: 64 << 10,
-        ..DatabaseOptions::default()
-    };
-    Database::open_with(io, Path::new(DIR), options).await.unwrap()
+    Database::open_with(io, Path::new(DIR), small_options()).await.unwrap()
 }
 
 async fn append(db: &Database) {

@@ -14,25 +14,12 @@ use sierradb_io::Io;
 use sierradb_io::sim::{SimHost, run};
 use uuid::Uuid;
 
-use crate::support::one_event;
+use crate::support::{DIR, boot_and_open, no_reserve_options, one_event};
 
-const DIR: &str = "/data";
 const PARTITION: PartitionId = PartitionId::new(0);
 
-fn options() -> DatabaseOptions {
-    DatabaseOptions {
-        partition_count: 1,
-        bucket_count: 1,
-        segment_size_bytes: 64 << 10,
-        min_free_bytes: 0,
-        ..DatabaseOptions::default()
-    }
-}
-
 async fn open(host: &SimHost) -> (Io, Database) {
-    let io = host.boot();
-    let db = Database::open_with(io.clone(), Path::new(DIR), options()).await.unwrap();
-    (io, db)
+    boot_and_open(host, no_reserve_options()).await
 }
 
 async fn append(db: &Database, n: u64) -> Result<u64, AppendError> {
@@ -95,7 +82,7 @@ fn torn_large_append_is_not_reported_as_corruption_after_the_size_limit_is_lower
     run(10, |host| async move {
         let open = async |max_transaction_bytes| {
             let max_transaction_bytes = Some(max_transaction_bytes);
-            let sizes = DatabaseOptions { segment_size_bytes: 16 << 20, ..options() };
+            let sizes = DatabaseOptions { segment_size_bytes: 16 << 20, ..no_reserve_options() };
             let options = DatabaseOptions { max_transaction_bytes, ..sizes };
             Database::open_with(host.boot(), Path::new(DIR), options).await.unwrap()
         };
@@ -149,7 +136,7 @@ fn bucket_whose_segment_files_are_deleted_is_reported_as_corrupt() {
         for (path, _) in segments(&host) {
             assert!(host.remove_file(path));
         }
-        let options = options();
+        let options = no_reserve_options();
         let refused = Database::open_with(host.boot(), Path::new(DIR), options).await;
         assert!(matches!(refused, Err(OpenError::Incomplete { .. })));
         // Simulate a directory from a release that did not write the file `ends`.

@@ -12,13 +12,15 @@ use bytes::{Bytes, BytesMut};
 use sierradb::export::{Export, ExportDepth, ExportOptions, Filler};
 use sierradb::note::{self, NoteStream};
 use sierradb::{
-    Database, DatabaseOptions, Direction, ExpectedVersion, Feature, NewEvent, PartitionId,
-    ReadRange, StreamId, Transaction, VerifyOptions, VerifyReport, verify,
+    Database, DatabaseOptions, ExpectedVersion, Feature, NewEvent, PartitionId, ReadRange,
+    Transaction, VerifyReport,
 };
 use sierradb_io::sim::search_size;
 use sierradb_io::{Io, OpenOptions, Prng, sim};
 use sierradb_protocol::id::default_partition_key;
 use uuid::Uuid;
+
+use crate::support::{new_event, verify_dir};
 
 const SECRET: &str = "a secret that nobody may read";
 const DIR: &str = "/db";
@@ -41,15 +43,10 @@ async fn fill(io: &Io) -> Database {
         let stream = format!("stream-{}", number % 7);
         let key = default_partition_key(stream.as_bytes());
         let zeros = if number % 9 == 0 { 1500 } else { 0 };
+        let payload = [SECRET.repeat(1 + (number % 40) as usize).into_bytes(), vec![0; zeros]];
         let event = NewEvent {
-            event_id: Uuid::from_u128(u128::from(number) + 1),
-            stream_id: StreamId::new(stream).unwrap(),
-            stream_version: ExpectedVersion::Any,
-            event_name: "Happened".into(),
-            timestamp: 1,
-            payload: [SECRET.repeat(1 + (number % 40) as usize).into_bytes(), vec![0; zeros]]
-                .concat(),
             metadata: SECRET.as_bytes()[..5].to_vec(),
+            ..new_event(u128::from(number) + 1, &stream, payload.concat())
         };
         database.append_events(Transaction::new(key, key, vec![event]).unwrap()).await.unwrap();
     }
@@ -83,10 +80,6 @@ fn contains(bytes: &[u8], text: &[u8]) -> bool {
     bytes.windows(text.len()).any(|window| window == text)
 }
 
-async fn check(io: &Io, dir: &str) -> VerifyReport {
-    verify(io, Path::new(dir), VerifyOptions::default(), &mut |_| {}).await.unwrap()
-}
-
 /// Summarizes a verification report, omitting checksum values.
 fn gist(report: &VerifyReport) -> Vec<String> {
     let findings = report.findings.iter().map(|finding| {
@@ -102,13 +95,7 @@ fn gist(report: &VerifyReport) -> Vec<String> {
 }
 
 async fn events(database: &Database) -> Vec<(Uuid, u64, Bytes, usize, Bytes)> {
-    let range = ReadRange {
-        start: 0,
-        end: u64::MAX,
-        direction: Direction::Forward,
-        max_events: 10_000,
-        max_bytes: usize::MAX,
-    };
+    let range = ReadRange { max_bytes: usize::MAX, ..ReadRange::from(0, 10_000) };
     let mut all = Vec::new();
     for partition in 0..4 {
         let batch = database.read_partition(PartitionId::new(partition), range).await.unwrap();
@@ -133,7 +120,7 @@ fn full_export_keeps_all_events_but_replaces_their_payloads() {
         let originals = events(&database).await;
         database.close().await;
         copy(&io, ExportDepth::Full).await;
-        let (original, copied) = (check(&io, DIR).await, check(&io, COPY).await);
+        let (original, copied) = (verify_dir(&io, DIR).await, verify_dir(&io, COPY).await);
         assert_eq!(gist(&original), gist(&copied));
         assert_eq!(copied.findings, []);
         let database = Database::open_with(io, Path::new(COPY), options()).await.unwrap();
@@ -191,7 +178,7 @@ fn export_preserves_the_location_and_kind_of_corruption() {
             fill(&io).await.close().await;
             damage(&io, &mut Prng::new(seed)).await;
             copy(&io, ExportDepth::Full).await;
-            let (original, copied) = (check(&io, DIR).await, check(&io, COPY).await);
+            let (original, copied) = (verify_dir(&io, DIR).await, verify_dir(&io, COPY).await);
             assert!(!original.findings.is_empty());
             assert_eq!(gist(&original), gist(&copied), "seed {seed}");
         });
@@ -206,23 +193,15 @@ fn export_keeps_a_write_torn_if_only_the_sector_with_its_padding_is_missing() {
             let io = host.boot();
             let options = DatabaseOptions { bucket_count: 1, ..options() };
             let database = Database::open_with(io, Path::new(DIR), options).await.unwrap();
-            let event = NewEvent {
-                event_id: Uuid::from_u128(1),
-                stream_id: StreamId::new("s").unwrap(),
-                stream_version: ExpectedVersion::Any,
-                event_name: "Happened".into(),
-                timestamp: 1,
-                payload: vec![0; *len],
-                metadata: Vec::new(),
-            };
+            let event = new_event(1, "s", vec![0; *len]);
             let key = default_partition_key(b"s");
             database.append_events(Transaction::new(key, key, vec![event]).unwrap()).await.unwrap();
             host.power_loss();
             assert!(host.overwrite(FIRST_SEGMENT, 4_608, &[0; 512]));
             let io = host.boot();
             copy(&io, ExportDepth::Full).await;
-            let [original, copied] =
-                [check(&io, DIR).await, check(&io, COPY).await].map(|it| it.buckets[0].ending);
+            let [original, copied] = [verify_dir(&io, DIR).await, verify_dir(&io, COPY).await]
+                .map(|it| it.buckets[0].ending);
             assert_eq!(original, copied, "payload of {len} bytes");
             original == sierradb::LogEnding::Torn
         })
@@ -302,7 +281,7 @@ fn export_that_keeps_payloads_still_redacts_password_hashes() {
         for (name, file) in &files {
             host.put_file(Path::new(COPY).join(name), file);
         }
-        assert_eq!(check(&io, COPY).await.findings, []);
+        assert_eq!(verify_dir(&io, COPY).await.findings, []);
         let mut read = Vec::new();
         for dir in [DIR, COPY] {
             let database =

@@ -18,17 +18,10 @@ use sierradb_io::Io;
 use sierradb_io::sim::{SimHost, run};
 use uuid::Uuid;
 
-use crate::support::one_event;
-
-const DIR: &str = "/data";
+use crate::support::{DIR, boot_and_open, one_event, small_options};
 
 fn options() -> DatabaseOptions {
-    DatabaseOptions {
-        partition_count: 2,
-        bucket_count: 2,
-        segment_size_bytes: 64 << 10,
-        ..DatabaseOptions::default()
-    }
+    DatabaseOptions { partition_count: 2, bucket_count: 2, ..small_options() }
 }
 
 async fn open(host: &SimHost) -> Result<Database, OpenError> {
@@ -168,8 +161,7 @@ fn startup_detects_an_emptied_bucket_even_without_saved_log_end_positions() {
 #[test]
 fn log_end_positions_are_saved_while_idle_and_survive_a_kill() {
     run(4, |host| async move {
-        let io = host.boot();
-        let db = Database::open_with(io.clone(), Path::new(DIR), options()).await.unwrap();
+        let (io, db) = boot_and_open(&host, options()).await;
         fill(&db, 0).await;
         io.sleep(Duration::from_secs(11)).await;
         drop(db);
@@ -326,8 +318,7 @@ fn corrupt_range_is_reported_across_restarts_until_it_is_readable_again() {
         }
         host.kill();
         assert!(host.flip_bit(&segment, 30_000, 3));
-        let io = host.boot();
-        let db = Database::open_with(io.clone(), Path::new(DIR), options()).await.unwrap();
+        let (io, db) = boot_and_open(&host, options()).await;
         assert_eq!(damaged(&db), known);
         io.sleep(Duration::from_secs(30)).await;
         assert_eq!(damaged(&db), []);
@@ -343,8 +334,7 @@ fn corruption_list_survives_a_kill_and_is_cleared_by_repair() {
     run(10, |host| async move {
         filled(&host).await;
         assert!(host.flip_bit(bucket(1).join("0000000001.seg"), 30_000, 3));
-        let io = host.boot();
-        let db = Database::open_with(io.clone(), Path::new(DIR), options()).await.unwrap();
+        let (io, db) = boot_and_open(&host, options()).await;
         assert!(count(&db, 1).await < 100);
         io.sleep(Duration::from_secs(1)).await;
         drop(db);

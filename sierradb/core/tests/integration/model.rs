@@ -20,8 +20,9 @@ use sierradb_protocol::PartitionId;
 use sierradb_protocol::id::{default_partition_key, uuid_to_partition_hash};
 use uuid::Uuid;
 
+use crate::support::{DIR, new_event, no_reserve_options};
+
 const PARTITIONS: u16 = 4;
-const DIR: &str = "/data";
 const STEPS: usize = 1500;
 const SEEDS: std::ops::Range<u64> = 0..8;
 
@@ -362,25 +363,14 @@ fn database_matches_an_in_memory_model() {
 #[test]
 fn index_filters_let_most_appends_avoid_a_disk_read() {
     run_with(3, SimConfig::default(), |host| async move {
-        let options = DatabaseOptions {
-            partition_count: 1,
-            bucket_count: 1,
-            segment_size_bytes: 128 << 10,
-            min_free_bytes: 0,
-            ..DatabaseOptions::default()
-        };
+        let options = DatabaseOptions { segment_size_bytes: 128 << 10, ..no_reserve_options() };
         let db = Database::open_with(host.boot(), Path::new(DIR), options).await.unwrap();
         let append = async |nth: u64| {
             let stream_id = StreamId::new(format!("stream-{nth}")).unwrap();
             let key = default_partition_key(b"one");
             let event = NewEvent {
-                event_id: Uuid::from_u128(u128::from(nth) << 64 | 7),
-                stream_id,
-                stream_version: ExpectedVersion::Any,
-                event_name: "Happened".into(),
                 timestamp: 1_729_247_400_000_000_000,
-                payload: vec![7; 200],
-                metadata: vec![],
+                ..new_event(u128::from(nth) << 64 | 7, stream_id.as_str(), vec![7; 200])
             };
             db.append_events(Transaction::new(key, key, vec![event]).unwrap()).await.unwrap();
         };

@@ -16,9 +16,8 @@ use sierradb_io::Io;
 use sierradb_io::sim::{SimHost, run};
 use uuid::Uuid;
 
-use crate::support::one_event;
+use crate::support::{DIR, new_event, no_reserve_options, one_event};
 
-const DIR: &str = "/data";
 const MANIFEST: &str = "/data/manifest";
 const MIRROR: &str = "/mirror";
 const PARTITIONS: u16 = 4;
@@ -26,13 +25,7 @@ const PARTITIONS: u16 = 4;
 const HIDDEN: PartitionId = PartitionId::new(PARTITIONS);
 
 fn options() -> DatabaseOptions {
-    DatabaseOptions {
-        partition_count: PARTITIONS,
-        bucket_count: 2,
-        segment_size_bytes: 64 << 10,
-        min_free_bytes: 0,
-        ..DatabaseOptions::default()
-    }
+    DatabaseOptions { partition_count: PARTITIONS, bucket_count: 2, ..no_reserve_options() }
 }
 
 async fn open(io: &Io, dir: &str) -> Result<Database, OpenError> {
@@ -186,13 +179,9 @@ fn startup_fails_if_the_manifest_or_the_log_requires_an_unknown_feature() {
 
         host.put_file(MANIFEST, manifest.as_bytes());
         let event = NewEvent {
-            event_id: Uuid::from_u128(1),
-            stream_id: NoteStream::Features.id(),
-            stream_version: ExpectedVersion::Any,
             event_name: "enabled-later".into(),
-            timestamp: 1,
-            payload: Vec::new(),
-            metadata: Vec::new(),
+            stream_id: NoteStream::Features.id(),
+            ..new_event(1, "s", Vec::new())
         };
         let db = open(&io, DIR).await.unwrap();
         db.append_events(Transaction::new(key, key, [event]).unwrap().into_note()).await.unwrap();

@@ -10,50 +10,30 @@ mod holes;
 mod sectors;
 mod stopping;
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
 use sierradb::repair::{Holes, RepairError, accept_tail_loss, find_holes, find_tail_loss};
 use sierradb::{
     AppendError, BucketReport, Database, DatabaseOptions, Direction, ExpectedVersion, LogEnding,
     NewEvent, PartitionId, Problem, ReadError, ReadRange, Soundness, StreamId, Transaction,
-    VerifyOptions, verify,
 };
 use sierradb_io::sim::{Fault, OpFault, SimHost, Target, run};
 use sierradb_io::{DiskOp, Io};
 use uuid::Uuid;
 
-const DIR: &str = "/data";
+use crate::support::{DIR, boot_and_open, new_event, no_reserve_options, segment, verify_dir};
+
 const KEY: Uuid = Uuid::from_u128(1);
 const PARTITION: PartitionId = PartitionId::new(0);
 
-fn options() -> DatabaseOptions {
-    DatabaseOptions {
-        partition_count: 1,
-        bucket_count: 1,
-        segment_size_bytes: 64 << 10,
-        min_free_bytes: 0,
-        ..DatabaseOptions::default()
-    }
-}
-
 async fn open(host: &SimHost) -> (Io, Database) {
-    let io = host.boot();
-    let db = Database::open_with(io.clone(), Path::new(DIR), options()).await.unwrap();
-    (io, db)
+    boot_and_open(host, no_reserve_options()).await
 }
 
 /// Returns the transaction for sequence `n`: one event in stream `a` if `n` is even, and in stream `b` otherwise.
 fn transaction(n: u64) -> Transaction {
-    let event = NewEvent {
-        event_id: Uuid::from_u128(u128::from(n) + 1_000),
-        stream_id: stream(n % 2),
-        stream_version: ExpectedVersion::Any,
-        event_name: "Happened".into(),
-        timestamp: 1,
-        payload: vec![7; 1000],
-        metadata: vec![],
-    };
+    let event = new_event(u128::from(n) + 1_000, stream(n % 2).as_str(), vec![7; 1000]);
     Transaction::new(KEY, KEY, vec![event]).unwrap()
 }
 
@@ -78,10 +58,6 @@ async fn append_until_read_only(db: &Database, mut next: u64) -> (u64, String) {
             Err(error) => unreachable!("{error}"),
         }
     }
-}
-
-fn segment(number: u64) -> PathBuf {
-    Path::new(DIR).join(format!("buckets/00000/{number:010}.seg"))
 }
 
 /// Offsets of the frames in a segment file.
@@ -309,7 +285,7 @@ fn startup_detects_corruption_in_an_unindexed_segment_despite_a_stale_checkpoint
 
 /// Returns the results of `verify` and `find_holes` for corruption that startup does not detect.
 async fn check_offline(io: &Io) -> (BucketReport, Holes) {
-    let report = verify(io, Path::new(DIR), VerifyOptions::default(), &mut |_| {}).await.unwrap();
+    let report = verify_dir(io, DIR).await;
     assert_eq!(report.soundness, Soundness::Damaged);
     let is_named = |problem: &Problem| matches!(problem, Problem::LostFrames { .. });
     assert!(report.findings.iter().any(|it| it.offset.is_some() && is_named(&it.problem)));

@@ -5,12 +5,12 @@
 use std::path::Path;
 use std::time::Duration;
 
-use sierradb::{Database, DatabaseOptions};
+use sierradb::Database;
 use sierradb_io::Io;
 use sierradb_io::sim::{Fault, run};
 use uuid::Uuid;
 
-use crate::support::one_event;
+use crate::support::{one_event, small_options};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -22,13 +22,7 @@ fn file(segment: u64, extension: &str) -> String {
 }
 
 async fn open(io: &Io) -> Database {
-    let options = DatabaseOptions {
-        partition_count: 1,
-        bucket_count: 1,
-        segment_size_bytes: 64 << 10,
-        ..DatabaseOptions::default()
-    };
-    Database::open_with(io.clone(), Path::new("/data"), options).await.unwrap()
+    Database::open_with(io.clone(), Path::new("/data"), small_options()).await.unwrap()
 }
 
 async fn filled(io: &Io) -> Database {

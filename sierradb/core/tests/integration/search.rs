@@ -2,17 +2,16 @@
 //! missing, stale or corrupt.
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking, in its helpers too")]
 
-use std::path::Path;
 use std::time::Duration;
 
 use sierradb::{
-    AppendError, Condition, Database, DatabaseOptions, EventRecord, ExpectedVersion, Extension,
-    Filter, Key, NewEvent, PartitionId, Problem, ReadError, ReadRange, Search, Selector, StreamId,
-    Transaction, VerifyOptions, verify,
+    AppendError, Condition, Database, DatabaseOptions, EventRecord, Extension, Filter, Key,
+    NewEvent, PartitionId, Problem, ReadError, ReadRange, Search, Selector, StreamId, Transaction,
 };
 use sierradb_io::sim::{Fault, SimHost, run};
 use sierradb_io::{Io, Prng};
-use uuid::Uuid;
+
+use crate::support::{boot_and_open, new_event, no_reserve_options, verify_dir};
 
 const PARTITION: PartitionId = PartitionId::new(0);
 const DIR: &str = "/data/buckets/00000";
@@ -29,16 +28,8 @@ struct Store {
 
 impl Store {
     async fn open(host: &SimHost, seed: u64) -> Self {
-        let options = DatabaseOptions {
-            partition_count: 1,
-            bucket_count: 1,
-            segment_size_bytes: 64 << 10,
-            cache_capacity_bytes: 0,
-            min_free_bytes: 0,
-            ..DatabaseOptions::default()
-        };
-        let io = host.boot();
-        let db = Database::open_with(io.clone(), Path::new("/data"), options).await.unwrap();
+        let options = DatabaseOptions { cache_capacity_bytes: 0, ..no_reserve_options() };
+        let (io, db) = boot_and_open(host, options).await;
         Self { io, db, draws: Prng::new(seed) }
     }
 
@@ -161,15 +152,7 @@ fn key(name: &str) -> Key {
 }
 
 fn event(id: u64, stream: &str, payload_len: usize) -> NewEvent {
-    NewEvent {
-        event_id: Uuid::from_u128(id.into()),
-        stream_id: StreamId::new(stream).unwrap(),
-        stream_version: ExpectedVersion::Any,
-        event_name: "Rare".into(),
-        timestamp: 1,
-        payload: vec![7; payload_len],
-        metadata: vec![],
-    }
+    NewEvent { event_name: "Rare".into(), ..new_event(id.into(), stream, vec![7; payload_len]) }
 }
 
 fn tagged(transaction: Transaction, position: usize, tag: &str) -> Transaction {
@@ -200,9 +183,8 @@ fn secondary_files(host: &SimHost) -> Vec<String> {
 }
 
 async fn problems(host: &SimHost) -> Vec<Problem> {
-    let report =
-        verify(&host.boot(), Path::new("/data"), VerifyOptions::default(), &mut |_| {}).await;
-    report.unwrap().findings.into_iter().map(|finding| finding.problem).collect()
+    let report = verify_dir(&host.boot(), "/data").await;
+    report.findings.into_iter().map(|finding| finding.problem).collect()
 }
 
 #[test]

@@ -1,29 +1,19 @@
 //! Tests the cost of reading a stream whose events are spread over many segments.
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking, in its helpers too")]
 
-use std::path::Path;
 use std::time::Duration;
 
-use sierradb::{
-    Database, DatabaseOptions, Direction, ExpectedVersion, NewEvent, PartitionId, ReadRange,
-    StreamId, Transaction,
-};
+use sierradb::{DatabaseOptions, Direction, PartitionId, ReadRange, StreamId, Transaction};
 use sierradb_io::sim::{Latency, SimConfig, run_with};
 use uuid::Uuid;
+
+use crate::support::{boot_and_open, new_event, small_options};
 
 const KEY: Uuid = Uuid::from_u128(1);
 const SEGMENTS: u64 = 100;
 
 fn event(stream: &str, id: u64, payload_len: usize) -> Transaction {
-    let event = NewEvent {
-        event_id: Uuid::from_u128(u128::from(id)),
-        stream_id: StreamId::new(stream).unwrap(),
-        stream_version: ExpectedVersion::Any,
-        event_name: "Happened".into(),
-        timestamp: 1,
-        payload: vec![7; payload_len],
-        metadata: vec![],
-    };
+    let event = new_event(u128::from(id), stream, vec![7; payload_len]);
     Transaction::new(KEY, KEY, [event]).unwrap()
 }
 
@@ -32,15 +22,8 @@ fn stream_read_searches_each_segment_only_once() {
     let latency = Some(Latency { base_us: 1_000, per_mib_us: 0, tail_us: 0 });
     let slow = SimConfig { latency, cache_miss_permille: 1_000, ..SimConfig::default() };
     run_with(1, slow, |host| async move {
-        let options = DatabaseOptions {
-            partition_count: 1,
-            bucket_count: 1,
-            segment_size_bytes: 64 << 10,
-            cache_capacity_bytes: 0,
-            ..DatabaseOptions::default()
-        };
-        let io = host.boot();
-        let db = Database::open_with(io.clone(), Path::new("/data"), options).await.unwrap();
+        let options = DatabaseOptions { cache_capacity_bytes: 0, ..small_options() };
+        let (io, db) = boot_and_open(&host, options).await;
         for nth in 0..SEGMENTS {
             db.append_events(event("rare", nth, 10)).await.unwrap();
             for part in 0..4 {

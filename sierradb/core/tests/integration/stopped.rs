@@ -1,7 +1,7 @@
 //! Tests that a failed write or sync of any segment file, by any task, makes its bucket read-only until a restart.
 #![expect(clippy::unwrap_used, clippy::panic, reason = "a test fails by panicking")]
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
 use sierradb::{AppendError, Database, DatabaseOptions, OpenError, ReadRange};
@@ -9,19 +9,13 @@ use sierradb_io::sim::{Fault, OpFault, SimConfig, SimHost, Target, run, run_with
 use sierradb_io::{DiskOp, Io};
 use uuid::Uuid;
 
-use crate::support::one_event;
+use crate::support::{DIR, boot_and_open, one_event, segment, small_options};
 
-const DIR: &str = "/data";
 const SEGMENT_SIZE_BYTES: u64 = 64 << 10;
 const HANGS: Duration = Duration::from_secs(100);
 
 fn options() -> DatabaseOptions {
-    DatabaseOptions {
-        partition_count: 1,
-        bucket_count: 1,
-        segment_size_bytes: SEGMENT_SIZE_BYTES,
-        ..DatabaseOptions::default()
-    }
+    DatabaseOptions { segment_size_bytes: SEGMENT_SIZE_BYTES, ..small_options() }
 }
 
 async fn open(host: &SimHost) -> Database {
@@ -37,10 +31,6 @@ async fn count(db: &Database) -> u64 {
     let partition = db.partition_of_key(Uuid::from_u128(1));
     let batch = db.read_partition(partition, ReadRange::from(0, 10_000)).await.unwrap();
     u64::try_from(batch.events.len()).unwrap()
-}
-
-fn segment(number: u64) -> PathBuf {
-    Path::new(DIR).join(format!("buckets/00000/{number:010}.seg"))
 }
 
 /// Appends until `fault` occurs. The affected append may have an unknown outcome, and later ones must be refused until
@@ -88,8 +78,7 @@ fn sealing_is_not_retried_after_a_failed_truncation() {
         let target = Target::Path(segment(1));
         let fault = Fault::On { op: DiskOp::SetLen, target, after: 0, fault: OpFault::Eio };
         host.inject(fault);
-        let io = host.boot();
-        let db = Database::open_with(io.clone(), Path::new(DIR), options()).await.unwrap();
+        let (io, db) = boot_and_open(&host, options()).await;
         let mut number = 0;
         while append(&db, number).await.is_ok() {
             number += 1;
@@ -145,7 +134,7 @@ async fn open_two(io: &Io, segment_size_bytes: u64) -> (Database, [Uuid; 2]) {
         partition_count: 2,
         bucket_count: 2,
         segment_size_bytes,
-        ..DatabaseOptions::default()
+        ..small_options()
     };
     let db = Database::open_with(io.clone(), Path::new(DIR), two).await.unwrap();
     let keys = [0, 1 << 46].map(Uuid::from_u128);
@@ -257,8 +246,7 @@ fn append_times_out_if_its_index_read_hangs() {
         }
         db.close().await;
         drop(db);
-        let io = host.boot();
-        let db = Database::open_with(io.clone(), Path::new(DIR), options()).await.unwrap();
+        let (io, db) = boot_and_open(&host, options()).await;
         io.sleep(Duration::from_secs(1)).await; // filters are read now, and nothing else is in memory
         let (target, fault) = (Target::Suffix(".idx".into()), OpFault::Stall(HANGS));
         host.inject(Fault::On { op: DiskOp::Read, target, after: 0, fault });

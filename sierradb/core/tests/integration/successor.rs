@@ -5,7 +5,7 @@
     reason = "a test fails by panicking, in its helpers too"
 )]
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use sierradb::{
     AppendError, Database, DatabaseOptions, ReadRange, Soundness, StreamId, Transaction,
@@ -15,23 +15,14 @@ use sierradb_io::sim::{Fault, OpFault, SimHost, Target, run};
 use sierradb_io::{DiskOp, Io, OpenOptions};
 use uuid::Uuid;
 
-use crate::support::one_event;
-
-const DIR: &str = "/data";
+use crate::support::{DIR, boot_and_open, one_event, segment, small_options};
 
 fn options() -> DatabaseOptions {
-    DatabaseOptions {
-        partition_count: 1,
-        bucket_count: 1,
-        segment_size_bytes: 128 << 10,
-        ..DatabaseOptions::default()
-    }
+    DatabaseOptions { segment_size_bytes: 128 << 10, ..small_options() }
 }
 
 async fn open(host: &SimHost) -> (Io, Database) {
-    let io = host.boot();
-    let db = Database::open_with(io.clone(), Path::new(DIR), options()).await.unwrap();
-    (io, db)
+    boot_and_open(host, options()).await
 }
 
 async fn append(db: &Database, versions: std::ops::Range<u64>) {
@@ -44,10 +35,6 @@ async fn append(db: &Database, versions: std::ops::Range<u64>) {
 async fn count(db: &Database) -> usize {
     let partition = db.partition_of_key(Uuid::from_u128(1));
     db.read_partition(partition, ReadRange::from(0, 10_000)).await.unwrap().events.len()
-}
-
-fn segment(number: u64) -> PathBuf {
-    Path::new(DIR).join(format!("buckets/00000/{number:010}.seg"))
 }
 
 /// Returns the contents of a new segment file whose first write was torn: frame data is present, but the header is all

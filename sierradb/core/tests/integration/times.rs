@@ -1,7 +1,6 @@
 //! Tests that append times never decrease, within a bucket or across buckets, even if the wall clock jumps back.
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking, in its helpers too")]
 
-use std::path::Path;
 use std::time::Duration;
 
 use sierradb::{
@@ -12,22 +11,14 @@ use sierradb_io::Io;
 use sierradb_io::sim::{SimHost, run};
 use uuid::Uuid;
 
-use crate::support::one_event;
+use crate::support::{boot_and_open, no_reserve_options, one_event};
 
-const DIR: &str = "/data";
 const KEY: Uuid = Uuid::from_u128(1);
 
 async fn open(host: &SimHost, bucket_count: u16) -> (Io, Database) {
-    let options = DatabaseOptions {
-        partition_count: bucket_count,
-        bucket_count,
-        segment_size_bytes: 64 << 10,
-        min_free_bytes: 0,
-        ..DatabaseOptions::default()
-    };
-    let io = host.boot();
-    let db = Database::open_with(io.clone(), Path::new(DIR), options).await.unwrap();
-    (io, db)
+    let options =
+        DatabaseOptions { partition_count: bucket_count, bucket_count, ..no_reserve_options() };
+    boot_and_open(host, options).await
 }
 
 /// Appends an event without a timestamp, so that the store assigns the append time.

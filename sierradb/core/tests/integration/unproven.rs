@@ -11,21 +11,14 @@ use sierradb_io::sim::{
 use sierradb_io::{DiskOp, Io};
 use uuid::Uuid;
 
-use crate::support::one_event;
 use crate::support::transaction::events;
+use crate::support::{DIR, no_reserve_options, one_event};
 
-const DIR: &str = "/data";
 const KEY: Uuid = Uuid::from_u128(1);
 const SEEDS: u64 = 24;
 
 fn options() -> DatabaseOptions {
-    DatabaseOptions {
-        partition_count: 1,
-        bucket_count: 1,
-        segment_size_bytes: 32 << 20,
-        min_free_bytes: 0,
-        ..DatabaseOptions::default()
-    }
+    DatabaseOptions { segment_size_bytes: 32 << 20, ..no_reserve_options() }
 }
 
 async fn try_open(io: Io) -> Result<Database, OpenError> {

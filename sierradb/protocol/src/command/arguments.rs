@@ -5,7 +5,7 @@ use uuid::Uuid;
 
 use crate::args::{Args, Upper, parse_number, set_once};
 use crate::command::spec::{Argument, ArgumentKind as Kind};
-use crate::command::suggest::{ArgPosition, unknown_option};
+use crate::command::suggest::unknown_option;
 use crate::command::words::Words;
 use crate::cursor::Cursor;
 use crate::id::parse_uuid;
@@ -222,14 +222,7 @@ pub(super) fn time_and_key(
             b"KEY" | b"PARTITION_KEY" if expected.contains(&"KEY") => {
                 take_key(&mut key, &word, args)?
             }
-            _ => {
-                return Err(unknown_option(
-                    args.command(),
-                    expected,
-                    &word,
-                    ArgPosition::Elsewhere,
-                ));
-            }
+            _ => return Err(unknown_option(args.command(), expected, &word)),
         }
     }
     Ok((time, key))

@@ -4,7 +4,7 @@ use crate::args::{Args, Upper, set_once};
 use crate::command::arguments::{STREAM_ID, number};
 use crate::command::filter_options::{NAME, PREFIX, TAG, encode_selector, take_selector_option};
 use crate::command::spec::{Argument, ArgumentKind as Kind};
-use crate::command::suggest::{ArgPosition, unknown_option};
+use crate::command::suggest::unknown_option;
 use crate::command::words::Words;
 use crate::filter::{Condition, Selector};
 use crate::parse_error::ParseError;
@@ -56,12 +56,7 @@ pub(super) fn parse_condition(args: &mut Args<'_>) -> Result<Condition, ParseErr
             option => {
                 if !take_selector_option(&mut selector, option, args)? {
                     let expected = &["STREAM", "TAG", "NAME", "PREFIX", "FROM", "CHECK", "EVENT"];
-                    return Err(unknown_option(
-                        args.command(),
-                        expected,
-                        &word,
-                        ArgPosition::Elsewhere,
-                    ));
+                    return Err(unknown_option(args.command(), expected, &word));
                 }
             }
         }

@@ -12,11 +12,13 @@ use crate::limits::CLIENT_NAME_MAX_BYTES;
 use crate::parse_error::ParseError;
 use crate::quote::Quoted;
 
+/// The default `Spec` fields for `CLIENT` and its subcommands.
+const COMMON: Spec = Spec { group: "connection", ..BASE };
+
 pub(super) const SPEC: Spec = Spec {
     name: "CLIENT",
     arity: -2,
     flags: &[],
-    group: "connection",
     summary: "Inspects and manages client connections.",
     subcommands: &[
         GETNAME,
@@ -31,7 +33,7 @@ pub(super) const SPEC: Spec = Spec {
         SETINFO,
         SETNAME,
     ],
-    ..BASE
+    ..COMMON
 };
 
 const SWITCH: Argument = Argument::new(
@@ -46,35 +48,31 @@ const HELP_CLIENT: Spec = Spec { parse: |_| Ok(Command::Client(ClientCommand::He
 const GETNAME: Spec = Spec {
     name: "GETNAME",
     arity: 2,
-    group: "connection",
     summary: "Returns the name of this connection.",
     parse: |_| Ok(Command::Client(ClientCommand::GetName)),
-    ..BASE
+    ..COMMON
 };
 
 const ID: Spec = Spec {
     name: "ID",
     arity: 2,
-    group: "connection",
     summary: "Returns the id of this connection.",
     parse: |_| Ok(Command::Client(ClientCommand::Id)),
-    ..BASE
+    ..COMMON
 };
 
 const INFO: Spec = Spec {
     name: "INFO",
     arity: 2,
-    group: "connection",
     summary: "Describes this connection.",
     parse: |_| Ok(Command::Client(ClientCommand::Info)),
-    ..BASE
+    ..COMMON
 };
 
 const KILL: Spec = Spec {
     name: "KILL",
     arity: -3,
     flags: &[Flag::Admin],
-    group: "connection",
     summary: "Closes the connections that match an address or filters.",
     arguments: &[
         Argument::new("addr", Kind::String).optional(),
@@ -90,45 +88,41 @@ const KILL: Spec = Spec {
         ),
     ],
     parse: ClientCommand::parse_kill,
-    ..BASE
+    ..COMMON
 };
 
 const LIST: Spec = Spec {
     name: "LIST",
     arity: -2,
     flags: &[Flag::Admin],
-    group: "connection",
     summary: "Describes all connections.",
     arguments: &[KIND, Argument::option("ID", "client_id", Kind::Integer).multiple()],
     parse: ClientCommand::parse_list,
-    ..BASE
+    ..COMMON
 };
 
 const NO_EVICT: Spec = Spec {
     name: "NO-EVICT",
     arity: 3,
     flags: &[Flag::Admin],
-    group: "connection",
     summary: "Has no effect. When output memory is full, the server disconnects any client that has stopped reading.",
     arguments: &[SWITCH],
     parse: |args| Ok(Command::Client(ClientCommand::NoEvict(Switch::parse(args)?))),
-    ..BASE
+    ..COMMON
 };
 
 const NO_TOUCH: Spec = Spec {
     name: "NO-TOUCH",
     arity: 3,
-    group: "connection",
     summary: "Has no effect, because the server does not track access times.",
     arguments: &[SWITCH],
     parse: |args| Ok(Command::Client(ClientCommand::NoTouch(Switch::parse(args)?))),
-    ..BASE
+    ..COMMON
 };
 
 const REPLY: Spec = Spec {
     name: "REPLY",
     arity: 3,
-    group: "connection",
     summary: "Turns replies on or off, or skips the next reply.",
     arguments: &[Argument::new(
         "action",
@@ -139,13 +133,12 @@ const REPLY: Spec = Spec {
         ]),
     )],
     parse: ClientCommand::parse_reply,
-    ..BASE
+    ..COMMON
 };
 
 const SETINFO: Spec = Spec {
     name: "SETINFO",
     arity: 4,
-    group: "connection",
     summary: "Sets the name or version of the client library for this connection.",
     arguments: &[Argument::new(
         "attr",
@@ -155,17 +148,16 @@ const SETINFO: Spec = Spec {
         ]),
     )],
     parse: ClientCommand::parse_set_info,
-    ..BASE
+    ..COMMON
 };
 
 const SETNAME: Spec = Spec {
     name: "SETNAME",
     arity: 3,
-    group: "connection",
     summary: "Sets the name of this connection.",
     arguments: &[Argument::new("connection_name", Kind::String)],
     parse: ClientCommand::parse_set_name,
-    ..BASE
+    ..COMMON
 };
 
 /// The subcommands of `CLIENT`.

@@ -7,7 +7,7 @@ use crate::command::arguments::{
 };
 use crate::command::filter_options::{FILTER, FilterOptions, encode_filter};
 use crate::command::spec::{Argument, BASE, Flag, Spec};
-use crate::command::suggest::{ArgPosition, unknown_option};
+use crate::command::suggest::unknown_option;
 use crate::command::table::{AnyCommand, Command};
 use crate::command::words::Words;
 use crate::cursor::Cursor;
@@ -133,18 +133,10 @@ impl EAllFiltered {
             None => words.text(&self.all.cursor),
         }
         words.option("COUNT", self.all.count);
-        if self.is_ordered {
-            words.keyword("ORDERED");
-        }
-        if self.with_position {
-            words.keyword("WITHPOSITION");
-        }
-        if self.is_whole {
-            words.keyword("WHOLE");
-        }
-        if self.is_reversed {
-            words.keyword("REV");
-        }
+        words.flag("ORDERED", self.is_ordered);
+        words.flag("WITHPOSITION", self.with_position);
+        words.flag("WHOLE", self.is_whole);
+        words.flag("REV", self.is_reversed);
         encode_filter(&self.filter, words);
         words.option("BYTES", self.bytes);
         words.option("BLOCK", self.block_ms);
@@ -185,7 +177,7 @@ impl EAll {
                 b"WHOLE" => switch_on(&mut read.is_whole, "WHOLE")?,
                 b"REV" => switch_on(&mut read.is_reversed, "REV")?,
                 option if limits.take(option, args)? || filter.take(option, args)? => {}
-                _ => return Err(unknown_option(SPEC.name, OPTIONS, &word, ArgPosition::Elsewhere)),
+                _ => return Err(unknown_option(SPEC.name, OPTIONS, &word)),
             }
         }
         let (ReadLimits { count, bytes, block_ms }, filter) = (limits, filter.finish()?);

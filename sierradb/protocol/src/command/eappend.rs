@@ -9,7 +9,7 @@ use crate::command::arguments::{
 };
 use crate::command::event_options::{AppendEvent, EventOptions, Keyword, event_name};
 use crate::command::spec::{BASE, Flag, Spec};
-use crate::command::suggest::{ArgPosition, unknown_option};
+use crate::command::suggest::{ArgPosition, unknown_option_at};
 use crate::command::table::Command;
 use crate::command::words::Words;
 use crate::parse_error::ParseError;
@@ -67,7 +67,7 @@ impl EAppend {
                 None if word.eq_ignore_ascii_case(b"KEY") => {
                     take_key(&mut partition_key, &word, args)?
                 }
-                None => return Err(unknown_option(args.command(), OPTIONS, &word, place)),
+                None => return Err(unknown_option_at(args.command(), OPTIONS, &word, place)),
             }
             place = ArgPosition::Elsewhere;
         }

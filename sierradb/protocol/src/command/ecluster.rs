@@ -5,7 +5,7 @@ use uuid::Uuid;
 use crate::args::{Args, parse_number};
 use crate::command::arguments::partition;
 use crate::command::spec::{Argument, ArgumentKind as Kind, BASE, Flag, HELP, Spec};
-use crate::command::suggest::{ArgPosition, unknown_option};
+use crate::command::suggest::unknown_option;
 use crate::command::table::Command;
 use crate::command::words::Words;
 use crate::parse_error::ParseError;
@@ -210,9 +210,7 @@ impl ECluster {
             Some(word) if word.eq_ignore_ascii_case(b"NOW") => {
                 Ok(Command::ECluster(Self::ScrubNow))
             }
-            Some(word) => {
-                Err(unknown_option(args.command(), &["NOW"], &word, ArgPosition::Elsewhere))
-            }
+            Some(word) => Err(unknown_option(args.command(), &["NOW"], &word)),
         }
     }
 
@@ -236,7 +234,7 @@ impl ECluster {
             Some(word) if word.eq_ignore_ascii_case(b"RESUME") => Self::MovesResume,
             Some(word) => {
                 let known = &["PAUSE", "RESUME"];
-                return Err(unknown_option(args.command(), known, &word, ArgPosition::Elsewhere));
+                return Err(unknown_option(args.command(), known, &word));
             }
         };
         Ok(Command::ECluster(query))

@@ -5,7 +5,7 @@ use uuid::Uuid;
 use crate::args::{Args, Upper, set_once};
 use crate::command::arguments::{STREAM_ID, STREAM_KEY, take_key};
 use crate::command::spec::{Argument, ArgumentKind as Kind, BASE, Flag, Spec};
-use crate::command::suggest::{ArgPosition, unknown_option};
+use crate::command::suggest::unknown_option;
 use crate::command::table::AnyCommand;
 use crate::command::words::Words;
 use crate::id::parse_uuid;
@@ -96,7 +96,7 @@ impl EErase {
             match Upper::of(&word).as_bytes() {
                 b"KEY" | b"PARTITION_KEY" => take_key(&mut erase.partition_key, &word, args)?,
                 b"REASON" => set_once(&mut erase.reason, "REASON", reason(args)?)?,
-                _ => return Err(unknown_option(SPEC.name, OPTIONS, &word, ArgPosition::Elsewhere)),
+                _ => return Err(unknown_option(SPEC.name, OPTIONS, &word)),
             }
         }
         Ok(AnyCommand::EErase(erase))

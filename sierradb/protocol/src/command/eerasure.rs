@@ -5,7 +5,7 @@ use std::fmt;
 use crate::args::{Args, Upper, parse_number, set_once};
 use crate::command::filter_options::TAG;
 use crate::command::spec::{Argument, ArgumentKind as Kind, BASE, Flag, HELP, Spec};
-use crate::command::suggest::{ArgPosition, unknown_option};
+use crate::command::suggest::unknown_option;
 use crate::command::table::AnyCommand;
 use crate::command::words::Words;
 use crate::filter::check_value;
@@ -102,7 +102,7 @@ impl EErasure {
         const NAME: &str = "EERASURE FIND";
         let word = args.word()?;
         if !word.eq_ignore_ascii_case(b"TAG") {
-            return Err(unknown_option(NAME, &["TAG"], &word, ArgPosition::Elsewhere));
+            return Err(unknown_option(NAME, &["TAG"], &word));
         }
         let tag = args.value("TAG")?;
         check_value("TAG", &tag)?;
@@ -135,7 +135,7 @@ fn cursor(command: &'static str, args: &mut Args<'_>) -> Result<ErasureCursor, P
     let mut cursor = None;
     while let Some(word) = args.next_word() {
         if Upper::of(&word).as_bytes() != b"CURSOR" {
-            return Err(unknown_option(command, &["CURSOR"], &word, ArgPosition::Elsewhere));
+            return Err(unknown_option(command, &["CURSOR"], &word));
         }
         let fault = |word| ParseError::InvalidCursor { word };
         set_once(&mut cursor, "CURSOR", args.read("CURSOR", ErasureCursor::from_word, fault)?)?;

@@ -5,7 +5,7 @@ use uuid::Uuid;
 use crate::args::Args;
 use crate::command::arguments::{WITHPOSITION, switch_on};
 use crate::command::spec::{Argument, ArgumentKind as Kind, BASE, Flag, Spec};
-use crate::command::suggest::{ArgPosition, unknown_option};
+use crate::command::suggest::unknown_option;
 use crate::command::table::{AnyCommand, Command};
 use crate::command::words::Words;
 use crate::id::parse_uuid;
@@ -42,12 +42,7 @@ impl EGet {
         let (get, mut with_position) = (Self { event_id }, false);
         while let Some(word) = args.next_word() {
             if !word.eq_ignore_ascii_case(b"WITHPOSITION") {
-                return Err(unknown_option(
-                    SPEC.name,
-                    &["WITHPOSITION"],
-                    &word,
-                    ArgPosition::Elsewhere,
-                ));
+                return Err(unknown_option(SPEC.name, &["WITHPOSITION"], &word));
             }
             switch_on(&mut with_position, "WITHPOSITION")?;
         }

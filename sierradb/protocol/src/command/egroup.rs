@@ -20,7 +20,7 @@ use crate::command::arguments::{bounded, switch_on};
 use crate::command::escan::{encode_fields, field_list};
 use crate::command::filter_options::{FilterOptions, encode_filter};
 use crate::command::follow_from::FollowFrom;
-use crate::command::suggest::{ArgPosition, unknown_option};
+use crate::command::suggest::unknown_option;
 use crate::command::table::AnyCommand;
 use crate::command::words::Words;
 use crate::field::FieldList;
@@ -322,12 +322,7 @@ impl EGroup {
         let mut from_version = None;
         while let Some(word) = args.next_word() {
             if !word.eq_ignore_ascii_case(b"FROM") {
-                return Err(unknown_option(
-                    "EGROUP RETRY",
-                    &["FROM"],
-                    &word,
-                    ArgPosition::Elsewhere,
-                ));
+                return Err(unknown_option("EGROUP RETRY", &["FROM"], &word));
             }
             set_once(&mut from_version, "FROM", position(args, "FROM")?)?;
         }
@@ -381,14 +376,7 @@ impl GroupCreate {
                 b"FROM" => set_once(&mut from, "FROM", parse_start(args)?)?,
                 b"LANES" => set_once(&mut lanes, "LANES", lane_count(args)?)?,
                 option if settings.take(option, args)? || filter.take(option, args)? => {}
-                _ => {
-                    return Err(unknown_option(
-                        "EGROUP CREATE",
-                        OPTIONS,
-                        &word,
-                        ArgPosition::Elsewhere,
-                    ));
-                }
+                _ => return Err(unknown_option("EGROUP CREATE", OPTIONS, &word)),
             }
         }
         let (from, start) = from.ok_or(ParseError::MissingGroupStart)?;
@@ -446,12 +434,7 @@ impl GroupRead {
                 b"FIELDS" => set_once(&mut read.fields, "FIELDS", field_list(args)?)?,
                 _ => {
                     let expected = &["COUNT", "BLOCK", "WITHPOSITION", "WHOLE", "FIELDS"];
-                    return Err(unknown_option(
-                        "EGROUP READ",
-                        expected,
-                        &word,
-                        ArgPosition::Elsewhere,
-                    ));
+                    return Err(unknown_option("EGROUP READ", expected, &word));
                 }
             }
         }
@@ -462,12 +445,8 @@ impl GroupRead {
         words.text(&self.consumer);
         words.option("COUNT", self.count);
         words.option("BLOCK", self.block_ms);
-        if self.with_position {
-            words.keyword("WITHPOSITION");
-        }
-        if self.is_whole {
-            words.keyword("WHOLE");
-        }
+        words.flag("WITHPOSITION", self.with_position);
+        words.flag("WHOLE", self.is_whole);
         self.fields.iter().for_each(|fields| encode_fields(*fields, words));
     }
 }

@@ -4,7 +4,7 @@ use crate::args::{Args, Upper, set_once};
 use crate::command::arguments::{COUNT, PARTITION, REV, count, partition};
 use crate::command::event_range::{encode_range, range};
 use crate::command::spec::{Argument, ArgumentKind as Kind, BASE, Flag, Spec};
-use crate::command::suggest::{ArgPosition, unknown_option};
+use crate::command::suggest::unknown_option;
 use crate::command::table::Command;
 use crate::command::words::Words;
 use crate::limits::SCAN_COUNT_DEFAULT;
@@ -64,15 +64,7 @@ impl EPScan {
             match Upper::of(&word).as_bytes() {
                 b"COUNT" => set_once(&mut count, "COUNT", self::count(args)?)?,
                 b"REV" => set_once(&mut reversed, "REV", ())?,
-                _ => {
-                    let expected = &["COUNT", "REV"];
-                    return Err(unknown_option(
-                        args.command(),
-                        expected,
-                        &word,
-                        ArgPosition::Elsewhere,
-                    ));
-                }
+                _ => return Err(unknown_option(args.command(), &["COUNT", "REV"], &word)),
             }
         }
         Ok(Command::EPScan(Self {
@@ -87,8 +79,6 @@ impl EPScan {
         words.text(self.partition);
         encode_range(self.range, words);
         words.option("COUNT", self.count);
-        if self.is_reversed {
-            words.keyword("REV");
-        }
+        words.flag("REV", self.is_reversed);
     }
 }

@@ -11,7 +11,7 @@ use crate::command::filter_options::{FILTER, FilterOptions, encode_filter};
 use crate::command::follow_from::{EntryFault, FollowFrom};
 use crate::command::follow_options::{FollowOptions, PushKind, encode_push};
 use crate::command::spec::{Argument, ArgumentKind as Kind, BASE, Flag, Spec};
-use crate::command::suggest::{ArgPosition, unknown_option};
+use crate::command::suggest::unknown_option;
 use crate::command::table::{AnyCommand, Command};
 use crate::command::words::Words;
 use crate::filter::Filter;
@@ -124,8 +124,7 @@ impl EPSub {
                             "SINCE",
                             "NOPAYLOAD",
                         ];
-                        let place = ArgPosition::Elsewhere;
-                        return Err(unknown_option(args.command(), expected, &word, place));
+                        return Err(unknown_option(args.command(), expected, &word));
                     }
                 }
             }

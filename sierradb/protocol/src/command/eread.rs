@@ -11,7 +11,7 @@ use crate::command::esub::ESub;
 use crate::command::filter_options::{FILTER, FilterOptions, filter_option};
 use crate::command::follow_from::FollowFrom;
 use crate::command::spec::{Argument, ArgumentKind as Kind, BASE, Flag, Spec};
-use crate::command::suggest::{ArgPosition, unknown_option};
+use crate::command::suggest::unknown_option;
 use crate::command::table::{AnyCommand, Command};
 use crate::command::words::Words;
 use crate::key::Key;
@@ -235,7 +235,7 @@ impl Sources {
                 "BLOCK",
             ],
         };
-        unknown_option(SPEC.name, expected, word, ArgPosition::Elsewhere)
+        unknown_option(SPEC.name, expected, word)
     }
 }
 

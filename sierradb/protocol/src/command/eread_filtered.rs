@@ -81,12 +81,8 @@ impl EReadFiltered {
             }
         };
         words.option("FROM", is_latest.then_some("LATEST"));
-        if self.is_whole {
-            words.keyword("WHOLE");
-        }
-        if self.is_reversed {
-            words.keyword("REV");
-        }
+        words.flag("WHOLE", self.is_whole);
+        words.flag("REV", self.is_reversed);
         encode_filter(&self.filter, words);
         words.option("COUNT", self.count);
         words.option("BYTES", self.bytes);

@@ -5,7 +5,7 @@ use std::time::Duration;
 use crate::args::{Args, Upper, set_once};
 use crate::command::arguments::{BYTES, COUNT, bounded};
 use crate::command::spec::{Argument, ArgumentKind as Kind, BASE, Flag, HELP, Spec};
-use crate::command::suggest::{ArgPosition, unknown_option};
+use crate::command::suggest::unknown_option;
 use crate::command::table::AnyCommand;
 use crate::command::words::Words;
 use crate::limits::{POSITION_MAX, TIMESTAMP_MAX_MS};
@@ -156,14 +156,7 @@ impl ERetain {
                     set_once(&mut dry_run, "DRYRUN", ())?;
                     continue;
                 }
-                _ => {
-                    return Err(unknown_option(
-                        "ERETAIN SET",
-                        OPTIONS,
-                        &word,
-                        ArgPosition::Elsewhere,
-                    ));
-                }
+                _ => return Err(unknown_option("ERETAIN SET", OPTIONS, &word)),
             };
             let mut value = bounded(args, option, 1, max);
             if let Err(ParseError::OutOfRange { what: what @ "AGE", .. }) = &mut value {
@@ -179,12 +172,7 @@ impl ERetain {
         let (prefix, mut undo) = (prefix(args)?, None);
         while let Some(word) = args.next_word() {
             if !word.eq_ignore_ascii_case(b"UNDO") {
-                return Err(unknown_option(
-                    "ERETAIN DELETE",
-                    &["UNDO"],
-                    &word,
-                    ArgPosition::Elsewhere,
-                ));
+                return Err(unknown_option("ERETAIN DELETE", &["UNDO"], &word));
             }
             set_once(&mut undo, "UNDO", ())?;
         }

@@ -6,7 +6,7 @@ use crate::args::{Args, Upper, parse_number, set_once};
 use crate::command::arguments::{COUNT, REV, STREAM_ID, STREAM_KEY, count, take_key};
 use crate::command::event_range::{encode_range, range};
 use crate::command::spec::{Argument, ArgumentKind as Kind, BASE, Flag, Spec};
-use crate::command::suggest::{ArgPosition, unknown_option};
+use crate::command::suggest::unknown_option;
 use crate::command::table::{AnyCommand, Command};
 use crate::command::words::Words;
 use crate::field::{EventField, FIELD_COUNT, FieldList};
@@ -111,12 +111,7 @@ impl EScan {
                         });
                     }
                     let expected = &["KEY", "PARTITION_KEY", "COUNT", "REV", "FIELDS"];
-                    return Err(unknown_option(
-                        args.command(),
-                        expected,
-                        &word,
-                        ArgPosition::Elsewhere,
-                    ));
+                    return Err(unknown_option(args.command(), expected, &word));
                 }
             }
         }
@@ -133,9 +128,7 @@ impl EScan {
         encode_range(self.range, words);
         words.option("PARTITION_KEY", self.partition_key);
         words.option("COUNT", self.count);
-        if self.is_reversed {
-            words.keyword("REV");
-        }
+        words.flag("REV", self.is_reversed);
     }
 }
 

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use crate::args::{Args, Upper, set_once};
 use crate::command::arguments::{COUNT, CURSOR, count, cursor};
 use crate::command::spec::{Argument, ArgumentKind as Kind, BASE, Flag, Spec};
-use crate::command::suggest::{ArgPosition, unknown_option};
+use crate::command::suggest::unknown_option;
 use crate::command::table::Command;
 use crate::command::words::Words;
 use crate::cursor::Cursor;
@@ -53,15 +53,7 @@ impl EStreams {
                     set_once(&mut prefix, "PREFIX", given)?;
                 }
                 b"COUNT" => set_once(&mut count, "COUNT", self::count(args)?)?,
-                _ => {
-                    let expected = &["PREFIX", "COUNT"];
-                    return Err(unknown_option(
-                        args.command(),
-                        expected,
-                        &word,
-                        ArgPosition::Elsewhere,
-                    ));
-                }
+                _ => return Err(unknown_option(args.command(), &["PREFIX", "COUNT"], &word)),
             }
         }
         Ok(Command::EStreams(Self { cursor, prefix, count }))

@@ -12,7 +12,7 @@ use crate::command::eread::READ_OPTIONS;
 use crate::command::follow_from::{EntryFault, FollowFrom};
 use crate::command::follow_options::{FollowOptions, PushKind, encode_push};
 use crate::command::spec::{Argument, ArgumentKind as Kind, BASE, Flag, Spec};
-use crate::command::suggest::{ArgPosition, unknown_option};
+use crate::command::suggest::unknown_option;
 use crate::command::table::Command;
 use crate::command::words::Words;
 use crate::id::default_partition_key;
@@ -97,8 +97,7 @@ impl ESub {
                 (option, _) => {
                     if !options.take(option, args)? {
                         let expected = &["PARTITION_KEY", "FROM", "WINDOW", "PUSH"];
-                        let place = ArgPosition::Elsewhere;
-                        return Err(unknown_option(args.command(), expected, &word, place));
+                        return Err(unknown_option(args.command(), expected, &word));
                     }
                 }
             }

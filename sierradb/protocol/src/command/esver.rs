@@ -5,7 +5,7 @@ use uuid::Uuid;
 use crate::args::{Args, Upper};
 use crate::command::arguments::{STREAM_ID, STREAM_KEY, take_key};
 use crate::command::spec::{BASE, Flag, Spec};
-use crate::command::suggest::{ArgPosition, unknown_option};
+use crate::command::suggest::unknown_option;
 use crate::command::table::Command;
 use crate::command::words::Words;
 use crate::parse_error::ParseError;
@@ -40,15 +40,7 @@ impl ESVer {
         while let Some(word) = args.next_word() {
             match Upper::of(&word).as_bytes() {
                 b"KEY" | b"PARTITION_KEY" => take_key(&mut partition_key, &word, args)?,
-                _ => {
-                    let expected = &["KEY", "PARTITION_KEY"];
-                    return Err(unknown_option(
-                        args.command(),
-                        expected,
-                        &word,
-                        ArgPosition::Elsewhere,
-                    ));
-                }
+                _ => return Err(unknown_option(args.command(), &["KEY", "PARTITION_KEY"], &word)),
             }
         }
         Ok(Command::ESVer(Self { stream_id, partition_key }))

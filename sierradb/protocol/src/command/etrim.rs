@@ -5,7 +5,7 @@ use uuid::Uuid;
 use crate::args::{Args, Upper};
 use crate::command::arguments::{STREAM_ID, STREAM_KEY, bounded, take_key};
 use crate::command::spec::{Argument, ArgumentKind as Kind, BASE, Flag, Spec};
-use crate::command::suggest::{ArgPosition, unknown_option};
+use crate::command::suggest::unknown_option;
 use crate::command::table::AnyCommand;
 use crate::command::words::Words;
 use crate::limits::POSITION_MAX;
@@ -85,7 +85,7 @@ impl ETrim {
                 }
                 b"UNDO" => action = Some(TrimAction::Undo),
                 b"KEY" | b"PARTITION_KEY" => take_key(&mut partition_key, &word, args)?,
-                _ => return Err(unknown_option(SPEC.name, OPTIONS, &word, ArgPosition::Elsewhere)),
+                _ => return Err(unknown_option(SPEC.name, OPTIONS, &word)),
             }
         }
         let action = action.ok_or(ParseError::TrimAction)?;

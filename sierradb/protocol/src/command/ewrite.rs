@@ -11,7 +11,7 @@ use crate::command::check::{CHECK, encode_condition, parse_condition};
 use crate::command::event_options::{AppendEvent, EventOptions, Keyword, event_name};
 use crate::command::filter_options::{TAG, take_value};
 use crate::command::spec::{Argument, ArgumentKind as Kind, BASE, Flag, Spec};
-use crate::command::suggest::{ArgPosition, unknown_option};
+use crate::command::suggest::unknown_option;
 use crate::command::table::AnyCommand;
 use crate::command::words::Words;
 use crate::filter::{Condition, FilterError};
@@ -200,22 +200,18 @@ impl EWrite {
                     stream: Quoted::new(last.event.stream_id.as_bytes()),
                 }
             }
-            (Some(_), _) => unknown_option(SPEC.name, EVENT_OPTIONS, word, ArgPosition::Elsewhere),
+            (Some(_), _) => unknown_option(SPEC.name, EVENT_OPTIONS, word),
             (None, Some(id)) if is_one_of(CLAUSES, Upper::of(id).as_bytes()) => {
                 ParseError::MissingWriteId { word: Quoted::new(id) }
             }
-            (None, _) => unknown_option(SPEC.name, CLAUSES, word, ArgPosition::Elsewhere),
+            (None, _) => unknown_option(SPEC.name, CLAUSES, word),
         }
     }
 
     pub(crate) fn encode(&self, words: &mut Words) {
         words.bytes(self.write_id.clone().unwrap_or(Bytes::from_static(b"*")));
-        if self.is_strict {
-            words.keyword("STRICT");
-        }
-        if self.with_position {
-            words.keyword("WITHPOSITION");
-        }
+        words.flag("STRICT", self.is_strict);
+        words.flag("WITHPOSITION", self.with_position);
         words.option("AFTER", self.after);
         self.key.iter().for_each(|key| encode_key(key, words));
         self.conditions.iter().for_each(|condition| encode_condition(condition, words));

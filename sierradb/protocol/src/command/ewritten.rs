@@ -8,7 +8,7 @@ use crate::command::arguments::{
 };
 use crate::command::ewrite::write_id;
 use crate::command::spec::{Argument, ArgumentKind as Kind, BASE, Flag, Spec};
-use crate::command::suggest::{ArgPosition, unknown_option};
+use crate::command::suggest::unknown_option;
 use crate::command::table::AnyCommand;
 use crate::command::words::Words;
 use crate::key::Key;
@@ -61,7 +61,7 @@ impl EWritten {
                 b"KEY" => written.key = Some(key_name(args)?),
                 b"PARTITION_KEY" => written.key = Some(key_uuid(args)?),
                 b"WITHPOSITION" => switch_on(&mut written.with_position, "WITHPOSITION")?,
-                _ => return Err(unknown_option(SPEC.name, OPTIONS, &word, ArgPosition::Elsewhere)),
+                _ => return Err(unknown_option(SPEC.name, OPTIONS, &word)),
             }
         }
         Ok(AnyCommand::EWritten(written))
@@ -70,8 +70,6 @@ impl EWritten {
     pub(crate) fn encode(&self, words: &mut Words) {
         words.bytes(self.write_id.clone());
         self.key.iter().for_each(|key| encode_key(key, words));
-        if self.with_position {
-            words.keyword("WITHPOSITION");
-        }
+        words.flag("WITHPOSITION", self.with_position);
     }
 }

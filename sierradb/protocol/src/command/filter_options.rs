@@ -134,9 +134,7 @@ pub(super) fn encode_filter(filter: &Filter, words: &mut Words) {
         encode_selector(selector, words);
     }
     words.option("SINCE", filter.since_ms);
-    if filter.omits_payload {
-        words.keyword("NOPAYLOAD");
-    }
+    words.flag("NOPAYLOAD", filter.omits_payload);
 }
 
 #[cfg(test)]

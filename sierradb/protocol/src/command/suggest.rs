@@ -20,6 +20,15 @@ pub(crate) fn unknown_option(
     command: &'static str,
     expected: &'static [&'static str],
     word: &[u8],
+) -> ParseError {
+    unknown_option_at(command, expected, word, ArgPosition::Elsewhere)
+}
+
+/// Like `unknown_option`, but the suggestion also depends on where `word` is in the request.
+pub(crate) fn unknown_option_at(
+    command: &'static str,
+    expected: &'static [&'static str],
+    word: &[u8],
     place: ArgPosition<'_>,
 ) -> ParseError {
     let note = match (nearest(word, expected.iter().copied()), place) {

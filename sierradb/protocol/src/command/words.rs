@@ -17,6 +17,13 @@ impl Words {
         self.0.push(Bytes::from_static(word.as_bytes()));
     }
 
+    /// Writes the option `name`, which has no value, if `is_set`.
+    pub(crate) fn flag(&mut self, name: &'static str, is_set: bool) {
+        if is_set {
+            self.keyword(name);
+        }
+    }
+
     pub(crate) fn text(&mut self, value: impl Display) {
         self.0.push(Bytes::from(value.to_string()));
     }

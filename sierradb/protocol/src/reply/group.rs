@@ -221,11 +221,7 @@ impl GroupInfo {
         sink.word("id");
         sink.uuid(self.id);
         write_number(sink, "lease", self.lease_ms);
-        sink.word("max_tries");
-        match self.max_tries {
-            Some(tries) => sink.integer(tries.into()),
-            None => sink.null(),
-        }
+        write_optional_number(sink, "max_tries", self.max_tries.map(u64::from));
         sink.word("filter");
         sink.array(self.filter.len());
         self.filter.iter().for_each(|word| sink.bulk(word));
@@ -235,11 +231,7 @@ impl GroupInfo {
         sink.array(self.partitions.len());
         self.partitions.iter().for_each(|partition| partition.write_to(sink));
         write_number(sink, "delay", self.delay_ms);
-        sink.word("revisit");
-        match self.revisit_ms {
-            Some(ms) => sink.integer(ms),
-            None => sink.null(),
-        }
+        write_optional_number(sink, "revisit", self.revisit_ms);
         write_number(sink, "lanes", self.lanes);
         sink.word("paused");
         sink.boolean(self.is_paused);
@@ -300,11 +292,7 @@ impl GroupPartition {
         write_number(sink, "parked", self.parked);
         write_number(sink, "resumes_in", self.resumes_in_ms);
         write_text(sink, "last_error", self.last_error.as_deref());
-        sink.word("waiting_since");
-        match self.waiting_since_ms {
-            Some(ms) => sink.integer(ms),
-            None => sink.null(),
-        }
+        write_optional_number(sink, "waiting_since", self.waiting_since_ms);
         sink.word("failing");
         match &self.failing {
             Some(event) => event.write_to(sink),
@@ -481,6 +469,18 @@ pub(super) fn write_number<S: Sink + ?Sized>(
 ) {
     sink.word(name);
     sink.integer(number.into());
+}
+
+pub(super) fn write_optional_number<S: Sink + ?Sized>(
+    sink: &mut S,
+    name: &'static str,
+    number: Option<u64>,
+) {
+    sink.word(name);
+    match number {
+        Some(number) => sink.integer(number),
+        None => sink.null(),
+    }
 }
 
 fn write_text<S: Sink + ?Sized>(sink: &mut S, name: &'static str, text: Option<&str>) {

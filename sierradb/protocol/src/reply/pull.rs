@@ -7,6 +7,7 @@ use crate::cursor::Cursor;
 use crate::partition::PartitionId;
 use crate::reply::event::Event;
 use crate::reply::fields::{Fields, ReplyError};
+use crate::reply::group::write_number;
 use crate::value::{Sink, Value};
 
 /// Reply of EREAD.
@@ -215,23 +216,17 @@ impl StreamInfo {
         sink.bulk(&self.stream_id);
         sink.word("partition_key");
         sink.uuid(self.partition_key);
-        sink.word("partition_id");
-        sink.integer(self.partition_id.get().into());
-        sink.word("stream_version");
-        sink.integer(self.stream_version);
-        sink.word("first_timestamp");
-        sink.integer(self.first_timestamp_ms);
-        sink.word("last_timestamp");
-        sink.integer(self.last_timestamp_ms);
+        write_number(sink, "partition_id", self.partition_id.get());
+        write_number(sink, "stream_version", self.stream_version);
+        write_number(sink, "first_timestamp", self.first_timestamp_ms);
+        write_number(sink, "last_timestamp", self.last_timestamp_ms);
         sink.word("last_event_id");
         sink.uuid(self.last_event_id);
         sink.word("last_event_name");
         sink.bulk(&self.last_event_name);
-        sink.word("last_partition_sequence");
-        sink.integer(self.last_partition_sequence);
+        write_number(sink, "last_partition_sequence", self.last_partition_sequence);
         if first_version > 0 {
-            sink.word("first_version");
-            sink.integer(first_version);
+            write_number(sink, "first_version", first_version);
         }
     }
 

@@ -4,7 +4,7 @@ use uuid::Uuid;
 
 use crate::command::RetentionRule;
 use crate::reply::fields::{Fields, ReplyError};
-use crate::reply::group::{nullable, write_number};
+use crate::reply::group::{nullable, write_number, write_optional_number};
 use crate::value::{Sink, Value};
 
 /// The reply of `EERASE`.
@@ -136,11 +136,7 @@ impl ListedRule {
         sink.word("prefix");
         sink.bulk(prefix.as_bytes());
         for (name, limit) in [("age_ms", age_ms), ("count", count), ("bytes", bytes)] {
-            sink.word(name);
-            match limit {
-                Some(limit) => sink.integer(*limit),
-                None => sink.null(),
-            }
+            write_optional_number(sink, name, *limit);
         }
         sink.word("held_by");
         sink.array(self.held_by.len());

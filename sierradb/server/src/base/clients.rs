@@ -4,10 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use sierradb_io::{Mono, Shutdown};
 use sierradb_net::PushSender;
+
+use crate::base::mutex::lock;
 
 /// All connections, by id.
 #[derive(Debug, Default)]
@@ -293,12 +295,6 @@ impl Filter {
 
 fn to_u64(len: usize) -> u64 {
     u64::try_from(len).unwrap_or(u64::MAX)
-}
-
-/// Locks `mutex`, ignoring poisoning. Every update under these locks is a single assignment, so a panic cannot leave
-/// the data half-updated.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// A connection's subscription counts, by the command that created the subscriptions.

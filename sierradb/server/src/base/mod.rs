@@ -15,6 +15,7 @@ pub mod limits;
 pub(crate) mod log_filter;
 pub mod logging;
 pub(crate) mod metrics;
+pub(crate) mod mutex;
 pub(crate) mod paths;
 pub(crate) mod prose;
 pub(crate) mod slow;

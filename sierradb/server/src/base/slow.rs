@@ -2,11 +2,12 @@
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 
 use sierradb_protocol::{ErrorCode, StreamId};
 
 use crate::base::clients::Client;
+use crate::base::mutex::lock;
 
 /// Maximum latency spikes in the history, which has at most one per second.
 const SPIKES_KEPT: usize = 160;
@@ -82,7 +83,7 @@ impl Slow {
         kept: usize,
     ) {
         let name = client.named(|named| named.name.clone());
-        let mut inner = self.lock();
+        let mut inner = lock(&self.inner);
         let id = inner.next_id;
         inner.next_id += 1;
         if inner.requests.len() < kept {
@@ -101,7 +102,7 @@ impl Slow {
 
     /// Records a latency spike, keeping only the highest of each second.
     pub(crate) fn spike(&self, at_secs: u64, millis: u64) {
-        let mut inner = self.lock();
+        let mut inner = lock(&self.inner);
         inner.worst_millis = inner.worst_millis.max(millis);
         match inner.spikes.back_mut() {
             Some(last) if last.at_secs == at_secs => last.millis = last.millis.max(millis),
@@ -116,32 +117,28 @@ impl Slow {
 
     /// Returns up to `count` of the most recent slow requests, newest first.
     pub(crate) fn requests(&self, count: usize) -> Vec<SlowRequest> {
-        self.lock().requests.iter().take(count).cloned().collect()
+        lock(&self.inner).requests.iter().take(count).cloned().collect()
     }
 
     pub(crate) fn len(&self) -> usize {
-        self.lock().requests.len()
+        lock(&self.inner).requests.len()
     }
 
     pub(crate) fn forget_requests(&self) {
-        self.lock().requests.clear();
+        lock(&self.inner).requests.clear();
     }
 
     /// Returns the spikes, oldest first, and the all-time maximum in milliseconds.
     pub(crate) fn spikes(&self) -> (Vec<Spike>, u64) {
-        let inner = self.lock();
+        let inner = lock(&self.inner);
         (inner.spikes.iter().copied().collect(), inner.worst_millis)
     }
 
     /// Clears the spikes, and returns whether there were any.
     pub(crate) fn forget_spikes(&self) -> bool {
-        let mut inner = self.lock();
+        let mut inner = lock(&self.inner);
         inner.worst_millis = 0;
         !std::mem::take(&mut inner.spikes).is_empty()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

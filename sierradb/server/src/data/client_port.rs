@@ -5,10 +5,11 @@
 //! port is unavailable.
 
 use std::net::SocketAddr;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 
 use sierradb_io::{Io, Listener};
 
+use crate::base::mutex::lock;
 use crate::base::start_error::StartError;
 
 /// The client port of a server that is starting.
@@ -28,26 +29,22 @@ impl ClientPort {
     /// Binds the port and keeps the listener. Connections queue until the server starts accepting them.
     pub(crate) async fn hold(&self) -> Result<(), StartError> {
         let listener = self.open().await?;
-        *self.held() = Some(listener);
+        *lock(&self.held) = Some(listener);
         Ok(())
     }
 
     /// Closes the listener that `hold` has bound, if any.
     pub(crate) fn release(&self) {
-        *self.held() = None;
+        *lock(&self.held) = None;
     }
 
     /// Returns the listener that `hold` has bound, or else binds a new listener.
     pub(crate) async fn open(&self) -> Result<Box<dyn Listener>, StartError> {
-        let held = self.held().take();
+        let held = lock(&self.held).take();
         let failed = |source| StartError::Listen { address: self.name.clone(), source };
         match held {
             Some(listener) => Ok(listener),
             None => self.io.net().bind(self.address).await.map_err(failed),
         }
-    }
-
-    fn held(&self) -> MutexGuard<'_, Option<Box<dyn Listener>>> {
-        self.held.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

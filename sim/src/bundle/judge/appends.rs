@@ -129,16 +129,10 @@ impl Judge {
             let len = lens
                 .entry(stream_id)
                 .or_insert_with(|| stream_len(&self.ghost, partition, stream_id.as_bytes(), end));
-            require(
-                expected(*expected_version).is_met_by(*len),
-                "conditions",
-                "version-ignored",
-                || {
-                    format!(
-                        "it expects {expected_version} of {stream_id:?}, which had {len} events"
-                    )
-                },
-            )?;
+            let is_met = expected(*expected_version).is_met_by(*len);
+            require(is_met, "conditions", "version-ignored", || {
+                format!("it expects {expected_version} of {stream_id:?}, which had {len} events")
+            })?;
             *len += 1;
         }
         Ok(())

@@ -67,7 +67,7 @@ impl Judge {
         &self,
         read: &GroupRead,
         reply: &Value,
-    ) -> Result<Option<Batch>, Violation> {
+    ) -> Checked<Option<Batch>> {
         let batch = |it: Delivery, lane, next, events| Batch {
             lane,
             partition: it.partition.get(),

@@ -12,7 +12,7 @@ use super::Judge;
 use crate::history::Seen;
 use crate::oracle::filter::{Span, Wanted};
 use crate::oracle::trimmed::{Read, Scanned};
-use crate::violation::{Checked, Violation, require};
+use crate::violation::{Checked, require};
 use crate::workload::answer::{seen, unreadable};
 
 impl Judge {
@@ -82,11 +82,7 @@ impl Judge {
     }
 
     /// Checks that returned events are visible, wanted and equal to the stored ones.
-    pub(super) fn events(
-        &self,
-        events: &[TaggedEvent],
-        wanted: &Wanted,
-    ) -> Result<Vec<Seen>, Violation> {
+    pub(super) fn events(&self, events: &[TaggedEvent], wanted: &Wanted) -> Checked<Vec<Seen>> {
         let check = |event: &TaggedEvent| {
             let found = seen(event);
             let stored = self.stored(event.event_id).cloned().map(|it| {

@@ -27,12 +27,8 @@ impl Judge {
                 format!("after {:?}, version {version} of {stream:?} has {after:?}", trim.action)
             };
             require(after.is_trimmed() || !is_due, "trimmed", "kept", detail)?;
-            require(
-                is_due || !after.is_trimmed() || has_rule(stream),
-                "trimmed",
-                "unrequested",
-                detail,
-            )?;
+            let is_requested = is_due || !after.is_trimmed() || has_rule(stream);
+            require(is_requested, "trimmed", "unrequested", detail)?;
             if is_own && after.is_trimmed() {
                 first_version = version + 1;
             }

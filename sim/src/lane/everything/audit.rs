@@ -184,12 +184,12 @@ fn whole(what: &str, partition: u16, start: u64, floor: u64) -> Scan {
 
 impl<'a> Reader<'a> {
     /// Connects to the server of the first cluster member.
-    pub(super) async fn connect(stage: &'a Stage) -> Result<Self, Violation> {
+    pub(super) async fn connect(stage: &'a Stage) -> Checked<Self> {
         Self::connect_to(stage, stage.fleet.member(0)).await
     }
 
     /// Connects to the server on `machine`.
-    pub(super) async fn connect_to(stage: &'a Stage, machine: usize) -> Result<Self, Violation> {
+    pub(super) async fn connect_to(stage: &'a Stage, machine: usize) -> Checked<Self> {
         let name = &stage.fleet.machine(machine).name;
         let stream = within_ms(ANSWER_MS, WorldNet::new(1, 0).dial(name, PORT)).await;
         match stream {
@@ -209,7 +209,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    pub(super) async fn ask(&mut self, command: Command) -> Result<Value, Violation> {
+    pub(super) async fn ask(&mut self, command: Command) -> Checked<Value> {
         self.send(&[command]).await?;
         self.next().await
     }
@@ -219,7 +219,7 @@ impl<'a> Reader<'a> {
         self.wire.send(&requests).await.map_err(|error| unread(error.to_string()))
     }
 
-    pub(super) async fn ask_line(&mut self, line: &str) -> Result<Value, Violation> {
+    pub(super) async fn ask_line(&mut self, line: &str) -> Checked<Value> {
         self.send_line(line).await?;
         self.next().await
     }
@@ -229,7 +229,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Waits for the server's next reply or push message.
-    pub(super) async fn next(&mut self) -> Result<Value, Violation> {
+    pub(super) async fn next(&mut self) -> Checked<Value> {
         match within_ms(ANSWER_MS, self.wire.next()).await {
             Some(value) => value.map_err(|error| unread(error.to_string())),
             None => Err(unread(format!("no reply within {ANSWER_MS} ms"))),

@@ -56,7 +56,7 @@ pub(super) async fn look(stage: &Stage) -> Checked {
     Err(Violation::new("resources", "held", format!("memory held for idle clients: {held}")))
 }
 
-async fn subscribed(stage: &Stage) -> Result<Reader<'_>, Violation> {
+async fn subscribed(stage: &Stage) -> Checked<Reader<'_>> {
     let mut client = Reader::connect(stage).await?;
     client
         .ask(Command::Hello(Hello { version: Some(RespVersion::V3), ..Hello::default() }))

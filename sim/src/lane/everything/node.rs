@@ -16,7 +16,7 @@ use crate::disks::DIR;
 use crate::link::filter::Losses;
 use crate::net::WorldNet;
 use crate::oracle::sync_reports::SyncReports;
-use crate::violation::Violation;
+use crate::violation::{Checked, Violation};
 use crate::workload::stage::Stage;
 
 /// Minimum delay before restarting a server that has exited.
@@ -63,7 +63,7 @@ impl Drop for Left {
 }
 
 /// Loads a server's settings as the binary does.
-fn configure(fleet: &Fleet, number: usize) -> Result<Config, Violation> {
+fn configure(fleet: &Fleet, number: usize) -> Checked<Config> {
     let file = Some(ConfigFile { name: "sim.toml".to_owned(), text: fleet.server_toml(number) });
     let sources = Sources { file, ..Sources::default() };
     let machine = config::Machine { cores: 2, process_id: 1, ..config::Machine::default() };
@@ -84,11 +84,7 @@ fn configure(fleet: &Fleet, number: usize) -> Result<Config, Violation> {
 
 impl Node {
     /// Adds a machine to the simulation. If its server should run, it starts in the first step.
-    pub(super) fn add(
-        sim: &mut Sim<'_>,
-        stage: &Rc<Stage>,
-        number: usize,
-    ) -> Result<Self, Violation> {
+    pub(super) fn add(sim: &mut Sim<'_>, stage: &Rc<Stage>, number: usize) -> Checked<Self> {
         let (life, machine) = (Rc::new(Life::default()), stage.fleet.machine(number));
         let (seed, chunk_bytes) = (stage.fleet.spec.seed, stage.fleet.spec.machine.chunk_bytes);
         let losses = Arc::<Losses>::default();
@@ -200,7 +196,7 @@ impl Node {
         sim: &mut Sim<'_>,
         now_ms: u64,
         others: &[String],
-    ) -> Result<Option<String>, Violation> {
+    ) -> Checked<Option<String>> {
         if self.is_last {
             return Ok(None);
         }
@@ -281,7 +277,7 @@ impl Node {
         }
     }
 
-    fn prepare_start(&mut self) -> Result<(), Violation> {
+    fn prepare_start(&mut self) -> Checked {
         self.stage.fleet.put_missing_settings_files(self.number);
         *self.life.config.borrow_mut() = Some(configure(&self.stage.fleet, self.number)?);
         *self.life.stop.borrow_mut() = Shutdown::new();

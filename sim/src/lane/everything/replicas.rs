@@ -12,8 +12,7 @@ use crate::oracle::mandates;
 use crate::oracle::quorum::Durable;
 use crate::reader::End;
 use crate::reader::{LogReader, noted};
-use crate::violation::Violation;
-use crate::violation::{Checked, require};
+use crate::violation::{Checked, Violation, require};
 use crate::workload::stage::{Stage, sleep_ms};
 
 /// How long replicas may take to catch up and to repair bit rot, in seconds.
@@ -58,7 +57,7 @@ pub(super) async fn compare(stage: &Stage) -> Checked {
 /// Reads a replica's log to its end, so that the caller can compare checksums. Redaction changes a frame's body but not
 /// its stored checksum, so this also compares redacted frames with the model, and checks that only erased or
 /// permanently trimmed events lack their content.
-fn read_log(stage: &Stage, image: &Durable<'_>, bucket: u16) -> Result<LogReader, Violation> {
+fn read_log(stage: &Stage, image: &Durable<'_>, bucket: u16) -> Checked<LogReader> {
     let (mut reader, mut redacted) = (LogReader::new(bucket), Vec::new());
     loop {
         let events = match reader.next_frame(image) {

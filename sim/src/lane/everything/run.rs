@@ -412,11 +412,7 @@ impl Course<'_> {
     }
 
     /// Advances the simulation by one step. Returns true once all clients have finished.
-    pub(super) fn step(
-        &mut self,
-        sim: &mut Sim<'_>,
-        nodes: &mut [Node],
-    ) -> Result<bool, Violation> {
+    pub(super) fn step(&mut self, sim: &mut Sim<'_>, nodes: &mut [Node]) -> Checked<bool> {
         for node in nodes {
             if let Some(error) = node.supervise(sim, self.now_ms, &self.names)? {
                 let is_healthy =

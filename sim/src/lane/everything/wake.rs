@@ -71,12 +71,7 @@ pub(super) async fn check(stage: &Stage) -> Checked {
 }
 
 /// Lets clients wait with `request`, and appends an event. Returns a description if they did not get it promptly.
-async fn attempt(
-    stage: &Stage,
-    request: &str,
-    seed: u64,
-    step: u32,
-) -> Result<Option<String>, Violation> {
+async fn attempt(stage: &Stage, request: &str, seed: u64, step: u32) -> Checked<Option<String>> {
     let (world, mut draw) = (&stage.world, Prng::new(seed));
     let [machine, other] = [0; 2].map(|_| stage.fleet.member(draw.next_u64()));
     let key = u32::try_from(draw.below(64)).unwrap_or(0);
@@ -150,14 +145,14 @@ async fn attempt(
     Ok((waited_ms > PROMPT_MS + read_ms).then(|| format!("{what} took {waited_ms} ms")))
 }
 
-async fn connect(stage: &Stage, machine: usize) -> Result<Reader<'_>, Violation> {
+async fn connect(stage: &Stage, machine: usize) -> Checked<Reader<'_>> {
     let mut client = Reader::connect_to(stage, machine).await?;
     client.ask_line("HELLO 3").await?;
     Ok(client)
 }
 
 /// Returns the cursor of `EALL` that follows all events.
-async fn last_cursor(client: &mut Reader<'_>) -> Result<String, Violation> {
+async fn last_cursor(client: &mut Reader<'_>) -> Checked<String> {
     let mut cursor = "0".to_owned();
     while let Value::Map(page) = client.ask_line(&format!("EALL {cursor} NAME none")).await? {
         let field = |name| page.iter().find(|it| it.0.text() == Ok(name)).map(|it| &it.1);

@@ -5,7 +5,7 @@ use std::time::Duration;
 use sierradb::{Direction, PartitionId, ReadRange};
 
 use super::{Book, Client};
-use crate::violation::{Checked, Violation, require};
+use crate::violation::{Checked, require};
 
 /// Maximum number of attempts to read a complete partition from the local replica.
 const LOOKS_HERE: u32 = 60;
@@ -39,7 +39,7 @@ impl Client<'_> {
     }
 
     /// Reads a partition locally. The inner error says why the local replica is still incomplete.
-    async fn read_alone(&self, partition: PartitionId) -> Result<Result<(), String>, Violation> {
+    async fn read_alone(&self, partition: PartitionId) -> Checked<Result<(), String>> {
         let (before, mut next) = (self.answered(partition), 0);
         loop {
             let range = ReadRange::from(next, 1_000_000);

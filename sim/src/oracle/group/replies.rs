@@ -58,12 +58,8 @@ impl GroupModel {
             // Each delivery between the two can have failed once.
             let max =
                 self.max_tries_after(key.1, old).map(|it| u64::from(it) + (number - key.1 - 1));
-            require(
-                max.is_none_or(|it| u64::from(tries) <= it),
-                "group",
-                "failure-invented",
-                detail,
-            )
+            let is_within_limit = max.is_none_or(|it| u64::from(tries) <= it);
+            require(is_within_limit, "group", "failure-invented", detail)
         })
     }
 
@@ -112,12 +108,10 @@ impl GroupModel {
         let partition = row.partition.get();
         let held = self.held_streams(sent_ms).iter().filter(|it| it.0 == partition).count() as u64;
         let sent = self.parks.keys().filter(|it| it.1 == partition).count() as u64;
-        require(
-            held <= row.parked && (self.has_tries || row.parked <= sent),
-            "group",
-            "info-parked",
-            || format!("{row:?}, but {held} of {sent} parks must be in effect"),
-        )?;
+        let is_plausible = held <= row.parked && (self.has_tries || row.parked <= sent);
+        require(is_plausible, "group", "info-parked", || {
+            format!("{row:?}, but {held} of {sent} parks must be in effect")
+        })?;
         if row.parked > 0 { Ok(()) } else { self.check_position(ghost, partition, row.next, &[]) }
     }
 

@@ -208,12 +208,11 @@ impl Model {
                 machine.name
             )
         })?;
-        require(
-            self.sources.as_ref().is_none_or(|all| all.iter().any(|it| self.is_copy(&lines, it))),
-            "rights",
-            "copy",
-            || format!("the new node {} has the users {lines:?}, which no node had", machine.name),
-        )
+        let is_known_copy =
+            self.sources.as_ref().is_none_or(|all| all.iter().any(|it| self.is_copy(&lines, it)));
+        require(is_known_copy, "rights", "copy", || {
+            format!("the new node {} has the users {lines:?}, which no node had", machine.name)
+        })
     }
 
     /// Reloads the model's users for machine `number` if its server has restarted. Returns whether the model is up to

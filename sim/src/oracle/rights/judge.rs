@@ -105,19 +105,11 @@ impl Rights {
         let allows =
             |user: &&&User| executed.iter().chain([ticket]).all(|it| it.denial(user).is_none());
         let allowed: Vec<&User> = users.iter().filter(allows).copied().collect();
-        require(
-            !allowed.is_empty() || ALWAYS_ALLOWED.contains(&ticket.name()),
-            "rights",
-            "allowed",
-            describe,
-        )?;
+        let is_allowed = !allowed.is_empty() || ALWAYS_ALLOWED.contains(&ticket.name());
+        require(is_allowed, "rights", "allowed", describe)?;
         let is_readable = |stream: &&[u8]| users.iter().any(|user| user.may(Access::Read, stream));
-        require(
-            revealed(ticket.name(), reply).iter().all(is_readable),
-            "rights",
-            "revealed",
-            describe,
-        )
+        let reveals_only_readable = revealed(ticket.name(), reply).iter().all(is_readable);
+        require(reveals_only_readable, "rights", "revealed", describe)
     }
 
     /// Checks the reply to a request on a connection that was opened after `watch` and has not logged in.

@@ -86,12 +86,10 @@ impl Rights {
         let found = list(&model.setup.users(&stored));
         let newest = model.shared.iter().flat_map(|it| it.tables.iter().skip(it.newest));
         let expected: Option<Vec<_>> = newest.map(|it| it.as_deref().map(list)).collect();
-        require(
-            expected.as_ref().is_none_or(|all| all.contains(&found)),
-            "rights",
-            "lost",
-            || format!("the shared users are {found:?}, not one of {expected:?}"),
-        )?;
+        let is_expected = expected.as_ref().is_none_or(|all| all.contains(&found));
+        require(is_expected, "rights", "lost", || {
+            format!("the shared users are {found:?}, not one of {expected:?}")
+        })?;
         model.agree(stage, stored, reached);
         Ok(())
     }

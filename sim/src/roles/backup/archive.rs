@@ -21,7 +21,7 @@ use super::reference::HEADER_LEN;
 use crate::history::Seen;
 use crate::roles::files::View;
 use crate::roles::{narrow, pick};
-use crate::violation::{Checked, Violation, require};
+use crate::violation::{Checked, require};
 use crate::workload::stage::{sleep_ms, within_ms};
 
 const SUPERSEDED: &str = "another backup run is writing";
@@ -120,7 +120,7 @@ impl Archive {
         access: &Access<'_>,
         is_troubled: bool,
         draw: &mut Prng,
-    ) -> Result<Option<Content>, Violation> {
+    ) -> Checked<Option<Content>> {
         let (host, keep_ms) = (
             self.dir.host.clone(),
             pick(draw, &[None, Some(0), Some(3_000), Some(6_000), Some(6_000)]),
@@ -181,11 +181,9 @@ impl Archive {
             format!("{keep_ms:?} ms of {before:?}, not {:?}", self.snapshots)
         })?;
         let is_versioned = self.store.as_ref().is_some_and(|it| it.stored().is_versioned);
-        output.require(
-            output.has_report(|it| *it == Report::VersionsKept) == is_versioned,
-            "warning",
-            || format!("versions: {is_versioned}"),
-        )?;
+        let warns_if_versioned =
+            output.has_report(|it| *it == Report::VersionsKept) == is_versioned;
+        output.require(warns_if_versioned, "warning", || format!("versions: {is_versioned}"))?;
         output.check_stderr()?;
         if outputs.iter().all(|it| it.is_success() || is_superseded(it)) {
             self.check_finished(&content, keep_ms.is_some())?;

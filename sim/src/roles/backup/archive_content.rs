@@ -29,7 +29,7 @@ pub(super) struct Content {
 }
 
 impl Content {
-    fn read(dir: &View, catalog: Catalog) -> Result<Self, Violation> {
+    fn read(dir: &View, catalog: Catalog) -> Checked<Self> {
         let mut logs = Vec::new();
         for (bucket, end) in (0..).zip(&catalog.logs) {
             let (files, mut reader, mut log) =
@@ -59,10 +59,7 @@ impl Content {
     }
 
     /// Returns a function that gives the state of an event in `snapshot`.
-    fn states(
-        &self,
-        snapshot: Option<&Snapshot>,
-    ) -> Result<impl Fn(&Seen) -> EventState, Violation> {
+    fn states(&self, snapshot: Option<&Snapshot>) -> Checked<impl Fn(&Seen) -> EventState> {
         let mut removals = Removals::new(u16::try_from(self.logs.len()).unwrap_or(1));
         for ((bucket, log), count) in
             (0..).zip(&self.logs).zip(snapshot.iter().flat_map(|it| &it.events))
@@ -115,7 +112,7 @@ impl Content {
 
 impl Archive {
     /// Reads the archive, and checks that its snapshots have lost nothing. Returns `None` if it has no snapshot.
-    pub(super) fn check_content(&mut self) -> Result<Option<Content>, Violation> {
+    pub(super) fn check_content(&mut self) -> Checked<Option<Content>> {
         self.store.iter().for_each(|it| it.stored().unpack_into(&self.dir));
         let Some(catalog) = Catalog::read(&self.dir, MAIN).filter(|it| !it.snapshots.is_empty())
         else {
@@ -174,16 +171,12 @@ impl Archive {
                     .map(|it| it.event.payload.len())
                     .sum();
                 let is_small = size.is_some_and(|size| 10 * expired <= size || self.was_repaired);
-                require(
-                    is_small && content.catalog.number("format") > 1,
-                    "backup",
-                    "archive/not-pruned",
-                    || {
-                        format!(
-                            "segment {segment:?} has {expired} expired bytes, and a compressed size of {size:?}"
-                        )
-                    },
-                )?;
+                let is_pruned = is_small && content.catalog.number("format") > 1;
+                require(is_pruned, "backup", "archive/not-pruned", || {
+                    format!(
+                        "segment {segment:?} has {expired} expired bytes, and a compressed size of {size:?}"
+                    )
+                })?;
             }
         }
         Ok(())

@@ -19,7 +19,7 @@ use super::erasures;
 use super::machine::{self, Conditions, Mishap, Run};
 use super::operator::{Operator, Start, Survey, has_bad_disks};
 use super::snapshot;
-use crate::violation::{Checked, Violation, require};
+use crate::violation::{Checked, require};
 
 /// How long the operator usually waits for a backup while the servers have faults.
 const PATIENCE_MS: u64 = 4_000;
@@ -38,11 +38,7 @@ struct Before {
 
 impl Operator<'_> {
     /// Runs one backup. Returns whether it has succeeded.
-    pub(super) async fn back_up(
-        &mut self,
-        mishap: Mishap,
-        draw: &mut Prng,
-    ) -> Result<bool, Violation> {
+    pub(super) async fn back_up(&mut self, mishap: Mishap, draw: &mut Prng) -> Checked<bool> {
         let (seat, mirror) = (self.seat, self.mirror.clone());
         if mirror.names().is_empty() && draw.chance(1, 3) {
             add_foreign_entries(&mirror, draw);
@@ -374,12 +370,10 @@ fn check_pace(run: &Run, rate: u64) -> Checked {
         let old = earlier.find(|(it, _)| it.at + Duration::from_secs(1) <= previous.at);
         let Some(((first, _), (_, old))) = reports.first().zip(old) else { continue };
         let is_saved = next.saved_events >= first.saved_events + old.events;
-        require(
-            is_saved || run.struck == Mishap::NoDirectorySync,
-            "backup",
-            "no-resume-point",
-            || format!("{old:?} was not saved after more than a second"),
-        )?;
+        let can_resume = is_saved || run.struck == Mishap::NoDirectorySync;
+        require(can_resume, "backup", "no-resume-point", || {
+            format!("{old:?} was not saved after more than a second")
+        })?;
     }
     Ok(())
 }

@@ -106,11 +106,8 @@ impl Operator<'_> {
         let expected = || format!("exit code 2 for {catalogs:?} and {:?}", survey.corrupt);
         for name in catalogs {
             let prefix = format!("corrupt: {}: ", self.mirror.dir.join(name).display());
-            output.require(
-                lines.next().is_some_and(|it| it.starts_with(&prefix)),
-                "check/files",
-                expected,
-            )?;
+            let is_listed = lines.next().is_some_and(|it| it.starts_with(&prefix));
+            output.require(is_listed, "check/files", expected)?;
         }
         let (mut named, mut previous) = (Vec::new(), None);
         for fault in &survey.corrupt {

@@ -8,7 +8,7 @@ use crate::oracle::removals::Removals;
 use crate::oracle::{erased, mandates};
 use crate::reader::LogReader;
 use crate::roles::files::View;
-use crate::violation::{Checked, Violation, require};
+use crate::violation::{Checked, require};
 use crate::workload::stage::Stage;
 
 /// Checks that `dir` contains none of the content that the backed-up logs, up to `ends`, record as erased, and that
@@ -50,7 +50,7 @@ pub(super) fn count_blank(
     mirror: &View,
     reference: &Reference,
     snapshot: &Snapshot,
-) -> Result<usize, Violation> {
+) -> Checked<usize> {
     let (mut removals, mut count) =
         (Removals::new(u16::try_from(reference.logs.len()).unwrap_or(1)), 0);
     for ((bucket, log), events) in (0..).zip(&reference.logs).zip(&snapshot.events) {

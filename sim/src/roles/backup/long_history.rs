@@ -22,7 +22,7 @@ use crate::reader::LogReader;
 use crate::roles::files::View;
 use crate::roles::scratch::{Client, PORT, broken, configure, run_apart};
 use crate::roles::{Seat, pick};
-use crate::violation::{Checked, Violation, require};
+use crate::violation::{Checked, require};
 use crate::workload::stage::sleep_ms;
 
 const ROUNDS: u64 = 6;
@@ -109,7 +109,7 @@ async fn run(host: SimHost, mut draw: Prng) -> Checked {
 }
 
 impl History {
-    async fn ask(&mut self, line: &str) -> Result<Value, Violation> {
+    async fn ask(&mut self, line: &str) -> Checked<Value> {
         let (reply, open) = (self.client.ask(line).await?, self.host.open_handles());
         require(open <= MAX_OPEN_FILES, "resources", "open-files", || {
             format!("{open} files are open")
@@ -168,15 +168,11 @@ fn check_compression(host: &SimHost, bucket: u16, are_old: bool) -> Checked {
         if dir.is_compacted((bucket, *segment)) { !are_old && !*has } else { are_old }
     });
     let flags = required_flags(host, DIR);
-    require(
-        has_removed.is_empty() && flags.contains("compression"),
-        "backup",
-        "long-history/compression",
-        || {
-            format!(
-                "the segments {:?} are in the wrong state, with {flags:?}; they are old: {are_old}",
-                has_removed.keys()
-            )
-        },
-    )
+    let is_only_compressed = has_removed.is_empty() && flags.contains("compression");
+    require(is_only_compressed, "backup", "long-history/compression", || {
+        format!(
+            "the segments {:?} are in the wrong state, with {flags:?}; they are old: {are_old}",
+            has_removed.keys()
+        )
+    })
 }

@@ -11,7 +11,7 @@ use super::console::{Capture, Output};
 use crate::oracle::syncs;
 use crate::roles::Seat;
 use crate::roles::files::View;
-use crate::violation::Violation;
+use crate::violation::Checked;
 use crate::workload::stage::within_ms;
 
 /// A tool that runs longer than this is considered hung.
@@ -140,7 +140,7 @@ pub(super) async fn run(
     conditions: Conditions,
     draw: &mut Prng,
     tool: impl AsyncFnOnce(&Io, &Capture) -> std::io::Result<u8>,
-) -> Result<Run, Violation> {
+) -> Checked<Run> {
     let Conditions { mishap, operations, reread_bytes, patience_ms } = conditions;
     syncs::check_unfinished(&seat.host)?;
     let (host, io) = (&seat.host, seat.boot(&seat.host));

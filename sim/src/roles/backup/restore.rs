@@ -22,7 +22,7 @@ use crate::disks::DIR;
 use crate::oracle::notes::required_flags;
 use crate::reader::{noted, segment_name};
 use crate::roles::files::{View, decode, numbers};
-use crate::violation::{Checked, Violation, require};
+use crate::violation::{Checked, require};
 
 const STAGING: &str = "restore.partial";
 const ERASURES_HIDDEN: &str = "Corruption in the backup may hide erasures";
@@ -115,7 +115,7 @@ impl Operator<'_> {
         args: &RestoreArgs,
         mishap: Mishap,
         draw: &mut Prng,
-    ) -> Result<Run, Violation> {
+    ) -> Checked<Run> {
         let conditions =
             Conditions { mishap, operations: self.operations.1, ..Conditions::default() };
         let tool = async |io: &Io, console: &Capture| run_restore_on(io, args, console).await;
@@ -130,7 +130,7 @@ impl Operator<'_> {
         target: &View,
         mut mishap: Mishap,
         draw: &mut Prng,
-    ) -> Result<bool, Violation> {
+    ) -> Checked<bool> {
         loop {
             let (survey, contents) = (self.survey(&self.mirror), self.mirror.contents());
             let completions = self.seat.host.completions();
@@ -188,12 +188,10 @@ impl Operator<'_> {
             }
         });
         let opened = opened.await;
-        require(
-            matches!(opened, None | Some(Err(OpenError::Restoring { .. }))),
-            "backup",
-            "half-restored",
-            || format!("opening an unfinished restore gave {opened:?}"),
-        )
+        let is_refused = matches!(opened, None | Some(Err(OpenError::Restoring { .. })));
+        require(is_refused, "backup", "half-restored", || {
+            format!("opening an unfinished restore gave {opened:?}")
+        })
     }
 
     /// Checks a restore that failed without an injected fault: corruption in the mirror must explain the error.
@@ -306,12 +304,8 @@ impl Operator<'_> {
         let is_sound =
             |it: Soundness| it == Soundness::Sound || (is_disturbed && it == Soundness::Repairable);
         self.seat.stage.count("restores");
-        require(
-            report.as_ref().is_ok_and(|it| is_sound(it.soundness)),
-            "backup",
-            "unverified",
-            || format!("{report:?}"),
-        )
+        let is_verified = report.as_ref().is_ok_and(|it| is_sound(it.soundness));
+        require(is_verified, "backup", "unverified", || format!("{report:?}"))
     }
 
     fn check_manifest(&mut self, job: &Job<'_>, target: &View) -> Checked {
@@ -325,12 +319,10 @@ impl Operator<'_> {
             format!("{manifest:?} from {:?}", catalog.fields)
         })?;
         let id = manifest.get("incarnation").cloned().unwrap_or_default();
-        require(
-            id != catalog.database && self.restored_ids.insert(id),
-            "backup",
-            "same-history",
-            || "a restored database has the identity of another one".to_owned(),
-        )
+        let has_new_id = id != catalog.database && self.restored_ids.insert(id);
+        require(has_new_id, "backup", "same-history", || {
+            "a restored database has the identity of another one".to_owned()
+        })
     }
 
     /// Restores into an already restored directory. The tool must refuse, unless it is finishing an interrupted restore

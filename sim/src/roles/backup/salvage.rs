@@ -16,7 +16,7 @@ use crate::history::Seen;
 use crate::oracle::notes::{Flags, needed_flags};
 use crate::roles::files::{View, range};
 use crate::roles::narrow;
-use crate::violation::{Violation, require};
+use crate::violation::{Checked, require};
 
 /// A flipped bit is corrected in frames whose body has at most this size.
 const MAX_CORRECTED_BYTES: u64 = 4 << 10;
@@ -46,7 +46,7 @@ impl Loss {
     }
 
     /// Checks the output `lines` that list the lost events. Returns the expected suffix of the summary line.
-    pub(super) fn check_output(&self, lines: &str, output: &Output) -> Result<String, Violation> {
+    pub(super) fn check_output(&self, lines: &str, output: &Output) -> Checked<String> {
         let (mut expected, mut lost) = (Vec::new(), self.missing);
         for (partition, sequences) in &self.placeholders {
             let (first, last) = (sequences.first().unwrap_or(&0), sequences.last().unwrap_or(&0));
@@ -95,7 +95,7 @@ pub(super) fn check(
     mirror: &View,
     target: &View,
     reference: &Reference,
-) -> Result<Loss, Violation> {
+) -> Checked<Loss> {
     let place = |seen: &Seen| (seen.partition, seen.sequence);
     let originals: BTreeMap<_, _> = reference
         .frames(&job.snapshot.events)
@@ -116,12 +116,11 @@ pub(super) fn check(
             let next = loss.next_sequences.get_mut(usize::from(seen.partition));
             let is_next = next
                 .is_some_and(|next| std::mem::replace(next, seen.sequence + 1) == seen.sequence);
-            require(
-                is_next && original.is_some_and(|it| is_placeholder || it.is_copy_of(&seen)),
-                "backup",
-                "salvage/invented",
-                || format!("the event at {:?} is not in {}", place(&seen), context()),
-            )?;
+            let is_genuine =
+                is_next && original.is_some_and(|it| is_placeholder || it.is_copy_of(&seen));
+            require(is_genuine, "backup", "salvage/invented", || {
+                format!("the event at {:?} is not in {}", place(&seen), context())
+            })?;
             if is_placeholder {
                 loss.placeholders.entry(seen.partition).or_default().push(seen.sequence);
             }

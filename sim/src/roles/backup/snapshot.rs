@@ -62,13 +62,11 @@ pub(super) fn check(
         latest = latest.max(ledger.op(invention::origin(&ledger, seen)?.0).sent_at);
         kept.get_mut(usize::from(seen.partition)).into_iter().for_each(|count| *count += 1);
     }
-    require(
-        kept.iter().sum::<u64>() + reference.notes(counts).count() as u64
-            == counts.iter().sum::<u64>(),
-        "backup",
-        "inside-transaction",
-        || format!("a snapshot with {counts:?} events ends inside a transaction"),
-    )?;
+    let is_whole = kept.iter().sum::<u64>() + reference.notes(counts).count() as u64
+        == counts.iter().sum::<u64>();
+    require(is_whole, "backup", "inside-transaction", || {
+        format!("a snapshot with {counts:?} events ends inside a transaction")
+    })?;
     for (id, place) in ledger.places() {
         let is_kept = kept.get(usize::from(place.partition)).is_some_and(|it| place.sequence < *it);
         let acked_at = ledger.op(place.op).acked_at.unwrap_or(u64::MAX);

@@ -46,18 +46,14 @@ pub(super) fn check_logs(
             (old.append_time_ns, old.events.len()) != (new.append_time_ns, new.events.len())
                 || !old.events.iter().zip(&new.events).all(|(old, new)| old.is_copy_of(new))
         });
-        require(
-            wrong.is_none() && expected.len() == found.len(),
-            "backup",
-            "split/events",
-            || {
-                format!(
-                    "bucket {bucket} has {} of {} transactions; the first wrong one is {wrong:?}",
-                    found.len(),
-                    expected.len()
-                )
-            },
-        )?;
+        let is_equal = wrong.is_none() && expected.len() == found.len();
+        require(is_equal, "backup", "split/events", || {
+            format!(
+                "bucket {bucket} has {} of {} transactions; the first wrong one is {wrong:?}",
+                found.len(),
+                expected.len()
+            )
+        })?;
 
         let old: Vec<_> =
             log.up_to(*events).filter(|it| it.is_note).flat_map(|it| &it.events).collect();

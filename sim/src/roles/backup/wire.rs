@@ -30,7 +30,7 @@ pub(super) struct Moment {
 
 /// Takes snapshots with `EBACKUP MOMENT` while another client appends to the buckets round-robin, waiting for each
 /// acknowledgement before its next append.
-pub(super) async fn race(seat: &Seat, draw: &mut Prng) -> Result<Vec<Moment>, Violation> {
+pub(super) async fn race(seat: &Seat, draw: &mut Prng) -> Checked<Vec<Moment>> {
     let (world, is_over) = (&seat.stage.world, Cell::new(false));
     let bucket_of = |key: &u32| world.places.home_at(*key).partition % world.buckets;
     let mut keys: Vec<u32> = (0..seat.spec().settings.keys).collect();
@@ -64,7 +64,7 @@ pub(super) async fn race(seat: &Seat, draw: &mut Prng) -> Result<Vec<Moment>, Vi
     Ok(moments)
 }
 
-async fn ask_moment(seat: &Seat, link: &mut Link) -> Result<Option<Moment>, Violation> {
+async fn ask_moment(seat: &Seat, link: &mut Link) -> Checked<Option<Moment>> {
     let (start, floors) = (Start::now(seat), snapshot::floors(&seat.stage.world));
     let Some(reply) = ask(seat, link, "EBACKUP MOMENT").await else { return Ok(None) };
     let settings = &seat.spec().settings;
@@ -175,12 +175,9 @@ impl Operator<'_> {
             }
         }
         let help = ask(seat, &mut link, "EBACKUP HELP").await.map(|it| format!("{it:?}"));
-        require(
-            help.as_ref().is_none_or(|it| it.contains("MOMENT") && it.contains("READ")),
-            "backup",
-            "reply",
-            || format!("EBACKUP HELP got {help:?}"),
-        )
+        let lists_subcommands =
+            help.as_ref().is_none_or(|it| it.contains("MOMENT") && it.contains("READ"));
+        require(lists_subcommands, "backup", "reply", || format!("EBACKUP HELP got {help:?}"))
     }
 }
 

@@ -231,7 +231,7 @@ impl Client<'_> {
     }
 
     /// Returns whether the lookup of a strict write, which precedes its other checks, explains `reply`.
-    fn is_refused_by_lookup(&self, append: &Append, reply: &Value) -> Result<bool, Violation> {
+    fn is_refused_by_lookup(&self, append: &Append, reply: &Value) -> Checked<bool> {
         let Value::Error { code, text } = reply else { return Ok(false) };
         self.world.advance()?;
         let written = append.events.iter().map(|it| &it.stream_id);
@@ -258,7 +258,7 @@ impl Client<'_> {
         &mut self,
         pending: &mut Pending,
         reply: Reply<'_>,
-    ) -> Result<Option<Vec<Seen>>, Violation> {
+    ) -> Checked<Option<Vec<Seen>>> {
         let Some(append) = pending.append.take() else { return Ok(Some(Vec::new())) };
         self.world.advance()?;
         if let Some(refusal) = self.broken_rule(&append) {
@@ -274,7 +274,7 @@ impl Client<'_> {
         self.acknowledge(&append).map(Some)
     }
 
-    fn acknowledge(&mut self, append: &Append) -> Result<Vec<Seen>, Violation> {
+    fn acknowledge(&mut self, append: &Append) -> Checked<Vec<Seen>> {
         let (world, op) = (self.world, self.world.ledger.borrow().op(append.attempt.op).clone());
         let stored = |it: &Draft| world.ghost.borrow().events().get(&it.id).cloned();
         let events: Option<Vec<_>> = op.submission.events.iter().map(stored).collect();
@@ -373,7 +373,7 @@ impl Client<'_> {
         append: &Append,
         code: ErrorCode,
         error: &Value,
-    ) -> Result<Option<Failure>, Violation> {
+    ) -> Checked<Option<Failure>> {
         if let Value::Error { text, .. } = error
             && !append.attempt.was_stored
         {

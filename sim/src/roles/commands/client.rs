@@ -201,7 +201,7 @@ impl<'a> Client<'a> {
         &mut self,
         what: &str,
         is_void: impl Fn(&Self) -> bool,
-    ) -> Result<bool, Violation> {
+    ) -> Checked<bool> {
         let patience_ms = self.patience_ms();
         let Some(link) = &mut self.link else { return Ok(false) };
         if let Some(value) = link.next(patience_ms).await {
@@ -327,7 +327,7 @@ impl<'a> Client<'a> {
     }
 
     /// Returns the oldest and newest log states that the reply to `pending` may reflect.
-    pub(super) fn bounds(&self, pending: &Pending) -> Result<Bounds, Violation> {
+    pub(super) fn bounds(&self, pending: &Pending) -> Checked<Bounds> {
         self.world.advance()?;
         let mut ceilings = log::ceilings(self.world);
         let later =

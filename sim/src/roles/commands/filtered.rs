@@ -9,7 +9,7 @@ use super::log::{self, Bounds, Source, Starts, data_bytes};
 use super::replies::{Reply, ensure};
 use crate::history::Seen;
 use crate::oracle::filter::{Span, Wanted};
-use crate::violation::{Checked, Violation};
+use crate::violation::Checked;
 
 /// The reply to a filtered read, with the count and byte limits of its request.
 struct FilteredReply {
@@ -99,7 +99,7 @@ impl Client<'_> {
         starts: &Starts,
         bounds: &Bounds,
         found: &FilteredReply,
-    ) -> Result<Vec<Span>, Violation> {
+    ) -> Checked<Vec<Span>> {
         let FilteredReply { events, next, has_more, count, .. } = found;
         let size = |it: &Seen| {
             data_bytes(it) - if wanted.filter.omits_payload { it.payload.len() as u64 } else { 0 }

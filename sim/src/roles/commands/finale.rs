@@ -77,13 +77,11 @@ pub(super) async fn stall_uploads(seat: &Seat, draw: &mut Prng) -> Checked {
     for link in &mut links {
         closed += usize::from(link.next(50).await.is_none() && !link.is_open());
     }
-    ensure(
-        (is_echoed && waited_ms >= UPLOAD_PATIENCE_MS && closed > 0) || !seat.is_calm(),
-        "uploads",
-        || {
-            format!(
-                "after {waited_ms} ms, {closed} stalled clients are closed; the request was served: {is_echoed}"
-            )
-        },
-    )
+    let has_made_room =
+        (is_echoed && waited_ms >= UPLOAD_PATIENCE_MS && closed > 0) || !seat.is_calm();
+    ensure(has_made_room, "uploads", || {
+        format!(
+            "after {waited_ms} ms, {closed} stalled clients are closed; the request was served: {is_echoed}"
+        )
+    })
 }

@@ -12,7 +12,7 @@ use super::client::{Client, Pending};
 use super::log;
 use super::replies::{Dialect, Reply, bulk, ensure, number, shown, simple};
 use crate::roles::table::Entry;
-use crate::violation::{Checked, Violation};
+use crate::violation::Checked;
 
 impl Client<'_> {
     pub(super) fn judge_other(
@@ -123,7 +123,7 @@ impl Client<'_> {
 
     /// Checks and returns the `read_prefixes` field that `HELLO` reports to a user with restricted permissions. The
     /// prefixes may come in any order.
-    fn judge_prefixes<'r>(&self, reply: Reply<'r>) -> Result<Option<&'r Value>, Violation> {
+    fn judge_prefixes<'r>(&self, reply: Reply<'r>) -> Checked<Option<&'r Value>> {
         let (Some(user), Some(link)) = (&self.session.user, &self.link) else { return Ok(None) };
         let entry = reply.field("read_prefixes");
         let found = entry.and_then(|it| it.items().ok());

@@ -9,7 +9,7 @@ use super::client::{Client, Pending};
 use super::log::{self, Bounds, Source, Starts, data_bytes};
 use super::replies::{Reply, bulk, ensure, map, number_after, shown, simple, uuid};
 use crate::history::Seen;
-use crate::violation::{Checked, Violation};
+use crate::violation::Checked;
 use crate::workload::stage::now_ms;
 
 /// The longest time for which a read blocks if its position is beyond the end of the log.
@@ -28,7 +28,7 @@ impl Client<'_> {
         events: &[Seen],
         count: u64,
         max_bytes: u64,
-    ) -> Result<bool, Violation> {
+    ) -> Checked<bool> {
         let (len, bytes) = (events.len() as u64, events.iter().map(data_bytes).sum::<u64>());
         ensure(len <= count && (len <= 1 || bytes <= max_bytes), "page-size", || {
             format!("got {len} events with {bytes} bytes; the limits are {count} and {max_bytes}")
@@ -60,7 +60,7 @@ impl Client<'_> {
         events: &[Seen],
         trimmed: u64,
         bounds: &Bounds,
-    ) -> Result<bool, Violation> {
+    ) -> Checked<bool> {
         let (mut total, mut has_all, mut passed, mut unknown) = (0, true, 0, 0);
         for ((source, start), next) in starts.iter().zip(next) {
             let (least, most) = bounds.of(self.world, source);
@@ -152,11 +152,10 @@ impl Client<'_> {
             command.count(),
             command.bytes.unwrap_or(u64::MAX).min(self.reply_limit()),
         )?;
-        ensure(
-            has_all || is_full || !(bounds.is_complete || events.is_empty()),
-            "page-short",
-            || format!("the reply ends at {next:?}, within {bounds:?}"),
-        )?;
+        let is_long_enough = has_all || is_full || !(bounds.is_complete || events.is_empty());
+        ensure(is_long_enough, "page-short", || {
+            format!("the reply ends at {next:?}, within {bounds:?}")
+        })?;
         self.check_ahead(&starts, &ahead, &bounds)?;
         let block_ms = command.block_ms.filter(|_| events.is_empty() && !is_full);
         self.check_waited(pending, block_ms, !ahead.is_empty())
@@ -188,7 +187,7 @@ impl Client<'_> {
         cursor: &Cursor,
         bounds: &Bounds,
         reply: Reply<'_>,
-    ) -> Result<Option<Starts>, Violation> {
+    ) -> Checked<Option<Starts>> {
         let (count, id) = (self.world.partitions, self.samples.database_id.unwrap_or_default());
         let next = match cursor.positions(id, count) {
             Ok(next) => next.iter().copied().chain(std::iter::repeat(0)),
@@ -222,7 +221,7 @@ impl Client<'_> {
         &mut self,
         reply: Reply<'_>,
         items: impl FnOnce(&Self, &[u64]) -> (&'static str, Value),
-    ) -> Result<(Cursor, bool), Violation> {
+    ) -> Checked<(Cursor, bool)> {
         let (text, has_more) =
             (reply.read("cursor", Value::text)?, reply.read("has_more", Value::boolean)?);
         let cursor = Cursor::from_word(text.as_bytes()).ok_or_else(|| reply.malformed())?;
@@ -244,7 +243,7 @@ impl Client<'_> {
         pending: &Pending,
         command: &EAll,
         reply: Reply<'_>,
-    ) -> Result<(Vec<Seen>, Vec<u64>), Violation> {
+    ) -> Checked<(Vec<Seen>, Vec<u64>)> {
         let bounds = self.bounds(pending)?;
         let Some(starts) = self.cursor_starts(&command.cursor, &bounds, reply)? else {
             return Ok(Default::default());

@@ -225,7 +225,7 @@ impl Client<'_> {
         fields: FieldList,
         bounds: &Bounds,
         reply: Reply<'_>,
-    ) -> Result<(Vec<Seen>, Value), Violation> {
+    ) -> Checked<(Vec<Seen>, Value)> {
         let rows = reply.read("events", Value::items)?;
         let has_more = reply.read("has_more", Value::boolean)?;
         let event = |(position, row): (u64, &Value)| {

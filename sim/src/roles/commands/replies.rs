@@ -60,7 +60,7 @@ impl<'a> Reply<'a> {
         self,
         name: &'static str,
         read: impl FnOnce(&'a Value) -> Result<T, E>,
-    ) -> Result<T, Violation> {
+    ) -> Checked<T> {
         self.field(name).and_then(|it| read(it).ok()).ok_or_else(|| self.malformed())
     }
 
@@ -81,7 +81,7 @@ impl<'a> Reply<'a> {
         starts: &Starts,
         events: Value,
         has_more: Option<bool>,
-    ) -> Result<(Vec<u64>, Positions), Violation> {
+    ) -> Checked<(Vec<u64>, Positions)> {
         let next = self.read("next", |it| positions(it).ok_or(()))?.into_iter().map(|it| it.1);
         let ahead = self.field("ahead").and_then(positions).unwrap_or_default();
         let named: Vec<_> = starts.iter().map(|it| it.0.name()).zip(next.clone()).collect();
@@ -97,7 +97,7 @@ impl<'a> Reply<'a> {
     }
 
     /// Reads an event map, and checks it against the ledger and the log.
-    pub(super) fn event(self, world: &World, wanted: &Wanted) -> Result<Seen, Violation> {
+    pub(super) fn event(self, world: &World, wanted: &Wanted) -> Checked<Seen> {
         let seen = answer::seen(&TaggedEvent::read(self.value).map_err(|_| self.malformed())?);
         let is_shown = |(name, _): &(&str, Value)| *name != "tags" || !seen.tags.is_empty();
         let marker = seen.is_erased.then_some(("erased", Value::Boolean(true)));
@@ -108,16 +108,12 @@ impl<'a> Reply<'a> {
     }
 
     /// Checks the field `events`, and returns both its parsed events and its raw value.
-    pub(super) fn events(self, world: &World) -> Result<(Vec<Seen>, Value), Violation> {
+    pub(super) fn events(self, world: &World) -> Checked<(Vec<Seen>, Value)> {
         self.matches(world, &Wanted::default())
     }
 
     /// Like `events`, for a read with a filter.
-    pub(super) fn matches(
-        self,
-        world: &World,
-        wanted: &Wanted,
-    ) -> Result<(Vec<Seen>, Value), Violation> {
+    pub(super) fn matches(self, world: &World, wanted: &Wanted) -> Checked<(Vec<Seen>, Value)> {
         let items = self.read("events", Value::items)?;
         let events =
             items.iter().map(|it| self.part(it).event(world, wanted)).collect::<Result<_, _>>()?;

@@ -11,7 +11,7 @@ use super::log::Ends;
 use super::replies::{Dialect, Reply, ensure, error, refused, simple};
 use super::subscriptions::Subscription;
 use crate::oracle::rights::Ticket;
-use crate::violation::{Checked, Violation};
+use crate::violation::Checked;
 
 /// The fixed overhead that a queued command other than an append adds to the size of its transaction.
 const QUEUED_COMMAND_BYTES: usize = 128;
@@ -93,11 +93,7 @@ impl Transaction {
 
 impl Client<'_> {
     /// Checks the next reply. Returns false if more reply values are expected for the same request.
-    pub(super) fn judge(
-        &mut self,
-        pending: &mut Pending,
-        reply: Reply<'_>,
-    ) -> Result<bool, Violation> {
+    pub(super) fn judge(&mut self, pending: &mut Pending, reply: Reply<'_>) -> Checked<bool> {
         let name = pending.request.first().and_then(|it| table::find(it)).map(|it| it.name);
         if self.is_rejected(pending, name, reply)? {
             self.session.reject(name);
@@ -169,7 +165,7 @@ impl Client<'_> {
         pending: &mut Pending,
         name: Option<&str>,
         reply: Reply<'_>,
-    ) -> Result<bool, Violation> {
+    ) -> Checked<bool> {
         let spec = match &pending.command {
             Ok(command) => command.spec(),
             Err(_) if self.has_lost_login(reply) => return Ok(true),
@@ -306,11 +302,7 @@ impl Client<'_> {
     }
 
     /// Returns whether the reply is an error that is acceptable because an injected fault may have caused it.
-    pub(super) fn is_excused(
-        &self,
-        pending: &Pending,
-        reply: Reply<'_>,
-    ) -> Result<bool, Violation> {
+    pub(super) fn is_excused(&self, pending: &Pending, reply: Reply<'_>) -> Checked<bool> {
         let Value::Error { code, text } = reply.value else { return Ok(false) };
         let is_backup = pending.command.as_ref().is_ok_and(|it| it.spec().name == "EBACKUP");
         match code {

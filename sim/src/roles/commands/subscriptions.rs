@@ -169,16 +169,14 @@ impl Subscription {
         (position.least, position.most) = (at + 1, at + 1);
         self.received += 1;
         let permitted = permitted.max(self.acknowledged);
-        ensure(
-            self.window.is_none_or(|it| self.received <= permitted.saturating_add(it)),
-            "window",
-            || {
-                format!(
-                    "{} events with {permitted} acknowledged and a window of {:?}",
-                    self.received, self.window
-                )
-            },
-        )
+        let is_within_window =
+            self.window.is_none_or(|it| self.received <= permitted.saturating_add(it));
+        ensure(is_within_window, "window", || {
+            format!(
+                "{} events with {permitted} acknowledged and a window of {:?}",
+                self.received, self.window
+            )
+        })
     }
 }
 
@@ -205,7 +203,7 @@ impl Session {
 
 impl Client<'_> {
     /// If `value` is a subscription frame, checks it and returns true. Otherwise returns false.
-    pub(super) fn take_frame(&mut self, value: &Value) -> Result<bool, Violation> {
+    pub(super) fn take_frame(&mut self, value: &Value) -> Checked<bool> {
         let judged = match value.items().unwrap_or_default() {
             [Value::Simple(kind), Value::Simple(id), Value::Integer(_), rest @ ..]
                 if rest.len() <= 1 =>

@@ -13,7 +13,7 @@ use super::vocabulary::Vocabulary;
 use crate::history::Seen;
 use crate::oracle::filter::{Span, Wanted};
 use crate::roles::words as split;
-use crate::violation::{Checked, Violation, require};
+use crate::violation::{Checked, require};
 use crate::workload::answer;
 use crate::workload::stage::now_ms;
 
@@ -89,7 +89,7 @@ fn request(
 }
 
 /// Checks a received event against the filter and the model, and records it.
-fn take(words: &Vocabulary<'_>, wanted: &Wanted, event: Seen) -> Result<Seen, Violation> {
+fn take(words: &Vocabulary<'_>, wanted: &Wanted, event: Seen) -> Checked<Seen> {
     let world = &words.seat.stage.world;
     let seen = wanted.complete(world, event)?;
     words.seat.stage.count("find: matches");
@@ -145,12 +145,8 @@ pub(super) async fn read(words: &Vocabulary<'_>, machine: usize, draw: &mut Prng
                 machine + 1
             )
         };
-        require(
-            events.len() as u64 <= count && next.len() >= spans.len(),
-            "filter",
-            "page",
-            detail,
-        )?;
+        let is_well_formed = events.len() as u64 <= count && next.len() >= spans.len();
+        require(is_well_formed, "filter", "page", detail)?;
         let has_all = spans.iter().zip(&floors).all(|(span, floor)| span.next >= *floor);
         require(has_more || has_all, "filter", "stale", detail)?;
         words.seat.stage.count("find: pages");

@@ -149,7 +149,7 @@ impl<'a> Writer<'a> {
         link: &mut Link,
         since_ms: Option<u64>,
         pipeline: Vec<Sent>,
-    ) -> Result<Option<Value>, Violation> {
+    ) -> Checked<Option<Value>> {
         let world = &self.words.seat.stage.world;
         let is_single = self.words.seat.is_single(link.machine);
         let request = |it: &Sent| AnyCommand::EWrite(it.write.request.clone()).to_args();

@@ -14,7 +14,7 @@ use crate::history::Seen;
 use crate::oracle::mandates;
 use crate::oracle::removals::REMOVABLE;
 use crate::roles::{Link, Seat, words};
-use crate::violation::{Checked, Violation, require};
+use crate::violation::{Checked, require};
 use crate::workload::judge::World;
 use crate::workload::stage::sleep_ms;
 
@@ -170,7 +170,7 @@ impl<'a> Client<'a> {
 
     /// Returns the next reply, or `None` on a timeout or an error that an injected fault can cause. The `finale` module
     /// checks that such errors stop once fault injection ends.
-    pub(super) async fn outcome(&mut self) -> Result<Option<Value>, Violation> {
+    pub(super) async fn outcome(&mut self) -> Checked<Option<Value>> {
         let reply = self.next().await;
         mandates::check(&self.seat.stage)?;
         let Some(Value::Error { code, text }) = &reply else { return Ok(reply) };
@@ -184,7 +184,7 @@ impl<'a> Client<'a> {
         Ok(None)
     }
 
-    pub(super) async fn ask(&mut self, line: &str) -> Result<Option<Value>, Violation> {
+    pub(super) async fn ask(&mut self, line: &str) -> Checked<Option<Value>> {
         self.send(&[words(line)]).await;
         self.outcome().await
     }

@@ -14,7 +14,7 @@ use super::pick;
 use crate::disks::DIR;
 use crate::roles::reply::{field, info_value};
 use crate::roles::scratch::{PATIENCE_MS, POLL_MS, Scratch, broken};
-use crate::violation::{Checked, Violation, require};
+use crate::violation::{Checked, require};
 use crate::workload::answer::unreadable;
 use crate::workload::stage::{now_ms, sleep_ms};
 
@@ -98,7 +98,7 @@ impl Bench {
 
     /// Fills and seals the first segment, so that its frames are read from disk instead of memory. Returns the file
     /// path and offset of `MARKER`.
-    async fn seal(&mut self) -> Result<(String, u64), Violation> {
+    async fn seal(&mut self) -> Checked<(String, u64)> {
         for _ in 0..8 {
             self.write(&["filler"], &"x".repeat(20_000)).await?;
         }
@@ -124,7 +124,7 @@ impl Bench {
         self.server.ask(&line).await.map(drop)
     }
 
-    async fn trimmed(&mut self) -> Result<u64, Violation> {
+    async fn trimmed(&mut self) -> Checked<u64> {
         let reply = self.server.ask("INFO persistence").await?;
         info_value(&reply, "trimmed_events:").ok_or_else(|| broken("INFO lacks trimmed_events"))
     }

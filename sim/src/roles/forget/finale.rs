@@ -18,7 +18,7 @@ use crate::oracle::removals::EventState;
 use crate::oracle::retention::content_bytes;
 use crate::reader::{LogReader, compacted};
 use crate::roles::reply::field;
-use crate::violation::{Checked, Violation, require};
+use crate::violation::{Checked, require};
 use crate::workload::stage::{now_ms, sleep_ms};
 
 /// How long a healthy cluster may take to finish the background work of one `Goal`.
@@ -98,7 +98,7 @@ impl Client<'_> {
         events.filter(|it| holds(ghost.removals.state(it.position(), u64::MAX))).collect()
     }
 
-    async fn is_retained(&mut self) -> Result<bool, Violation> {
+    async fn is_retained(&mut self) -> Checked<bool> {
         let Some(listed) = self.list_rules().await? else { return Ok(false) };
         let late = listed.iter().find(|it| it.held_by.is_empty() && self.is_exceeded(&it.rule));
         self.last_error = format!("{late:?}");
@@ -125,7 +125,7 @@ impl Client<'_> {
     }
 
     /// Deletes all retention rules, because the final audit needs stable data. Returns whether all are gone.
-    async fn delete_rules(&mut self) -> Result<bool, Violation> {
+    async fn delete_rules(&mut self) -> Checked<bool> {
         for rule in rules::all() {
             let may_exist = self.app.rules.borrow().exists(&rule) != Some(false);
             if may_exist && !self.delete_rule(&rule, false).await? {
@@ -172,7 +172,7 @@ impl Client<'_> {
     }
 
     /// Repeats all erasures, and returns whether they have completed on all nodes that are not permanently down.
-    async fn purge(&mut self, draw: &mut Prng) -> Result<bool, Violation> {
+    async fn purge(&mut self, draw: &mut Prng) -> Checked<bool> {
         let erased = self.events(|it| it.is_erased);
         if erased.is_empty() {
             return Ok(true);

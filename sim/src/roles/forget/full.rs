@@ -8,7 +8,7 @@ use sierradb_protocol::{ErrorCode, Value};
 
 use super::pick;
 use crate::roles::scratch::{PATIENCE_MS, POLL_MS, Scratch, broken};
-use crate::violation::{Checked, Violation, require};
+use crate::violation::{Checked, require};
 use crate::workload::stage::{now_ms, sleep_ms};
 
 const RESERVE_BYTES: u64 = 1 << 20;
@@ -46,7 +46,7 @@ async fn run(server: &mut Scratch, draw: &mut Prng) -> Checked {
 }
 
 /// Sends an append, which must succeed unless the disk is full.
-async fn is_stored(server: &mut Scratch, append: &str) -> Result<bool, Violation> {
+async fn is_stored(server: &mut Scratch, append: &str) -> Checked<bool> {
     match server.client.ask(append).await? {
         Value::Error { code: ErrorCode::MisConf, .. } => Ok(false),
         Value::Error { code, text } => Err(broken(format!("an append got {code} {text}"))),

@@ -17,7 +17,7 @@ use crate::oracle::retention::content_bytes;
 use crate::reader::segment_name;
 use crate::roles::files::View;
 use crate::roles::narrow;
-use crate::violation::{Checked, Violation, require};
+use crate::violation::{Checked, require};
 use crate::workload::answer::unreadable;
 use crate::workload::stage::{now_ms, sleep_ms};
 
@@ -113,11 +113,7 @@ impl Client<'_> {
     }
 
     /// Sends a removal request. Until it is answered, the model permits the changes that `mandate` describes.
-    pub(super) async fn order(
-        &mut self,
-        line: &str,
-        mandate: Mandate,
-    ) -> Result<Option<Value>, Violation> {
+    pub(super) async fn order(&mut self, line: &str, mandate: Mandate) -> Checked<Option<Value>> {
         if !self.is_connected() {
             return Ok(None);
         }
@@ -160,7 +156,7 @@ impl Client<'_> {
         targets: &[Seen],
         stream: Option<&Stream>,
         draw: &mut Prng,
-    ) -> Result<Option<u64>, Violation> {
+    ) -> Checked<Option<u64>> {
         let ids: Vec<u128> = targets.iter().map(|it| it.id).collect();
         let (mut line, mandate) = match stream {
             Some(it) => (format!("EERASE STREAM {}", it.name), Mandate::EraseStream(it.id.clone())),
@@ -239,12 +235,10 @@ impl Client<'_> {
         let (ghost, key) = (self.world.ghost.borrow(), Uuid::from_u128(event.partition_key));
         let ids = ghost.ids_of(event.partition, Some(&format!("{NOTICE}.{key}").into()));
         let mut notices = ids.iter().rev().filter_map(|id| ghost.events().get(id));
-        require(
-            notices.any(|it| erased::listed(it).contains(&event.id)),
-            "erased",
-            "no-notice",
-            || format!("no event {NOTICE} lists {:?}", event.position()),
-        )
+        let has_notice = notices.any(|it| erased::listed(it).contains(&event.id));
+        require(has_notice, "erased", "no-notice", || {
+            format!("no event {NOTICE} lists {:?}", event.position())
+        })
     }
 
     async fn trim(&mut self, stream: &Stream, before: u64) -> Checked {

@@ -173,7 +173,7 @@ impl Client<'_> {
     }
 
     /// Checks received events against the model, and records them.
-    fn take(&self, events: &[TaggedEvent]) -> Result<Vec<Seen>, Violation> {
+    fn take(&self, events: &[TaggedEvent]) -> Checked<Vec<Seen>> {
         events.iter().map(answer::seen).map(|it| self.world.event(&it).map(|_| it)).collect()
     }
 
@@ -244,12 +244,8 @@ impl Client<'_> {
         {
             let at = event.position();
             let is_due = has_tag(event) && !window.may_hide(at) && !window.may_blank(at);
-            require(
-                !is_due || events.iter().any(|it| it.id == event.id),
-                "trimmed",
-                "missing",
-                || format!("{at:?}"),
-            )?;
+            let is_present_if_due = !is_due || events.iter().any(|it| it.id == event.id);
+            require(is_present_if_due, "trimmed", "missing", || format!("{at:?}"))?;
             least += u64::from(!window.may_show(at));
             most += u64::from(window.may_hide(at));
         }

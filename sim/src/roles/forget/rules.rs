@@ -13,7 +13,7 @@ use crate::history::Seen;
 use crate::oracle::mandates::{self, Mandate};
 use crate::oracle::removals::{Floors, RETAINED};
 use crate::oracle::retention::{content_bytes, latest_time_ms};
-use crate::violation::{Checked, Violation, require};
+use crate::violation::{Checked, require};
 use crate::workload::answer::unreadable;
 
 /// Whether a retention rule exists for each stream prefix. `None` means that an unanswered request may create or delete
@@ -93,7 +93,7 @@ impl<'a> Client<'a> {
         &mut self,
         rule: &RetentionRule,
         undoes: bool,
-    ) -> Result<bool, Violation> {
+    ) -> Checked<bool> {
         let line = format!("ERETAIN DELETE {}{}", rule.prefix, if undoes { " UNDO" } else { "" });
         let reply = match undoes {
             true => self.order(&line, Mandate::Undo(rule.prefix.clone().into())).await?,
@@ -171,7 +171,7 @@ impl<'a> Client<'a> {
         expired.fold((0, 0), |(count, bytes), it| (count + 1, bytes + size(it)))
     }
 
-    pub(super) async fn list_rules(&mut self) -> Result<Option<Vec<ListedRule>>, Violation> {
+    pub(super) async fn list_rules(&mut self) -> Checked<Option<Vec<ListedRule>>> {
         let Some(reply) = self.ask("ERETAIN LIST").await? else { return Ok(None) };
         let (listed, rules) =
             (ListedRule::read_all(&reply).map_err(unreadable(&reply))?, self.app.rules.borrow());

@@ -26,7 +26,7 @@ use crate::disks::DIR;
 use crate::roles::Seat;
 use crate::roles::reply::number;
 use crate::roles::scratch::{Client, broken, configure, run_apart};
-use crate::violation::{Checked, Violation, require};
+use crate::violation::{Checked, require};
 use crate::workload::stage::sleep_ms;
 
 /// The first bytes of each kind of index footer, and the place of the digest or its hash in that footer.
@@ -111,7 +111,7 @@ struct Twin {
 }
 
 impl Twin {
-    async fn run(host: SimHost, mut draw: Prng, secrets: Prng) -> Result<Record, Violation> {
+    async fn run(host: SimHost, mut draw: Prng, secrets: Prng) -> Checked<Record> {
         let settings = format!(
             "bucket.count = {}\npartition.count = 2\nsegment.size_bytes = 131072\nsegment.preallocate = 'reserve'\n\
              trim.grace_ms = 0\ndebug.op_log_bytes = {}\n",
@@ -208,7 +208,7 @@ impl Twin {
     }
 
     /// Erases a stream that has secrets, and waits until `pending` is 0. Returns false if there is no such stream.
-    async fn erase(&mut self) -> Result<bool, Violation> {
+    async fn erase(&mut self) -> Checked<bool> {
         let last = self.streams.last_entry().filter(|it| it.key().starts_with("secret"));
         let Some(last) = last else { return Ok(false) };
         let (stream, (_, key)) = last.remove_entry();
@@ -222,7 +222,7 @@ impl Twin {
     }
 
     /// Sends a request that must succeed. Sometimes the server crashes meanwhile, and the request is repeated.
-    async fn ask(&mut self, line: &str) -> Result<Value, Violation> {
+    async fn ask(&mut self, line: &str) -> Checked<Value> {
         loop {
             let (server, mut client) = match self.running.take() {
                 Some(running) => running,
@@ -251,7 +251,7 @@ impl Twin {
         }
     }
 
-    async fn start(&self) -> Result<(Server, Client), Violation> {
+    async fn start(&self) -> Checked<(Server, Client)> {
         let io = self.host.boot();
         let server = Server::start(io.clone(), configure(&self.settings)?).await.map_err(broken)?;
         let mut client = Client::connect(&io).await?;

@@ -86,7 +86,7 @@ impl Client<'_> {
         &mut self,
         stream: &Stream,
         draw: &mut Prng,
-    ) -> Result<Option<Seen>, Violation> {
+    ) -> Checked<Option<Seen>> {
         let event = self.draft(stream, 24, draw);
         let (id, payload) =
             (event.id, format!(r#"{{"event_ids":["{}"]}}"#, Uuid::from_u128(event.id)));

@@ -8,7 +8,7 @@ use sierradb_protocol::{ErrorCode, PartitionId, Position, Value};
 use super::client::{Client, unexpected};
 use super::pick;
 use crate::roles::words;
-use crate::violation::{Checked, Violation, require};
+use crate::violation::{Checked, require};
 use crate::workload::answer::unreadable;
 use crate::workload::stage::sleep_ms;
 
@@ -23,7 +23,7 @@ pub(super) enum Seek {
 
 impl Client<'_> {
     /// Sends `EGROUP UPDATE`, and returns whether it has succeeded.
-    pub(super) async fn update(&mut self, settings: &str) -> Result<bool, Violation> {
+    pub(super) async fn update(&mut self, settings: &str) -> Checked<bool> {
         match AnyCommand::from_args(&words(&format!("EGROUP UPDATE g {settings}"))) {
             Ok(AnyCommand::EGroup(EGroup::Update(update))) => {
                 self.group.model.borrow_mut().updating(&update)

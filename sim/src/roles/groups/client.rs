@@ -7,11 +7,11 @@ use sierradb_protocol::{ErrorCode, Value};
 use super::group::Group;
 use crate::oracle::group::Batch;
 use crate::roles::{Link, Role, Seat};
-use crate::violation::{Checked, Violation, require};
+use crate::violation::{Checked, require};
 use crate::workload::stage::now_ms;
 
 /// A reply, or `None` if the outcome of the request is unknown.
-pub(super) type Outcome = Result<Option<Value>, Violation>;
+pub(super) type Outcome = Checked<Option<Value>>;
 
 pub(super) struct Client<'a> {
     pub(super) seat: &'a Seat,
@@ -46,7 +46,7 @@ impl<'a> Client<'a> {
     }
 
     /// Begins a step: connects, and creates the group if necessary. Returns whether the group exists.
-    pub(super) async fn prepare(&mut self, draw: &mut Prng) -> Result<bool, Violation> {
+    pub(super) async fn prepare(&mut self, draw: &mut Prng) -> Checked<bool> {
         let era = self.group.follow_era();
         if std::mem::replace(&mut self.era, era) != era {
             self.kept = None;

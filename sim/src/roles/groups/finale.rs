@@ -5,7 +5,7 @@ use sierradb_protocol::{ErrorCode, Value};
 
 use super::client::{Client, unexpected};
 use super::worker::IDS_ONLY;
-use crate::violation::{Checked, Violation, require};
+use crate::violation::{Checked, require};
 use crate::workload::stage::{now_ms, sleep_ms};
 
 /// How long the group may make no progress in a healthy cluster before it is reported as stuck.
@@ -73,7 +73,7 @@ impl Client<'_> {
         retries: bool,
         since_ms: u64,
         places: &mut Vec<u64>,
-    ) -> Result<bool, Violation> {
+    ) -> Checked<bool> {
         let Some(info) = self.info().await? else { return Ok(false) };
         if info.is_paused {
             return self.update("PAUSED no").await.map(|_| false);
@@ -110,7 +110,7 @@ impl Client<'_> {
     }
 
     /// Deletes the group. Returns whether it is certainly gone, and no request for it is in flight.
-    pub(super) async fn delete(&mut self, draw: &mut Prng) -> Result<bool, Violation> {
+    pub(super) async fn delete(&mut self, draw: &mut Prng) -> Checked<bool> {
         self.seat.until_calm().await;
         if !self.prepare(draw).await? {
             return Ok(false);

@@ -8,7 +8,7 @@ use sierradb_protocol::{ErrorCode, Value};
 use super::client::{Client, unexpected};
 use super::pick;
 use crate::roles::Role;
-use crate::violation::{Checked, Violation, require};
+use crate::violation::{Checked, require};
 use crate::workload::answer::unreadable;
 use crate::workload::stage::{now_ms, sleep_ms};
 
@@ -72,7 +72,7 @@ impl Client<'_> {
         }
     }
 
-    pub(super) async fn parked(&mut self) -> Result<Option<Vec<ParkedStream>>, Violation> {
+    pub(super) async fn parked(&mut self) -> Checked<Option<Vec<ParkedStream>>> {
         let sent_ms = now_ms();
         let Some(reply) = self.ask("PARKED", "").await? else { return Ok(None) };
         let listed = ParkedStream::read_all(&reply).map_err(unreadable(&reply))?;
@@ -86,7 +86,7 @@ impl Client<'_> {
     }
 
     /// Sends `EGROUP INFO`, and checks the reply.
-    pub(super) async fn info(&mut self) -> Result<Option<GroupInfo>, Violation> {
+    pub(super) async fn info(&mut self) -> Checked<Option<GroupInfo>> {
         let (world, floors, sent_ms) = (&self.seat.stage.world, self.seat.floors(), now_ms());
         let Some(reply) = self.ask("INFO", "").await? else { return Ok(None) };
         let info = GroupInfo::read(&reply).map_err(unreadable(&reply))?;
@@ -187,7 +187,7 @@ impl Client<'_> {
         &mut self,
         (partition, sequence): (u16, u64),
         ms: u64,
-    ) -> Result<Option<bool>, Violation> {
+    ) -> Checked<Option<bool>> {
         let reply = self.ask("WAIT", &format!("{partition} {sequence} {ms}")).await?;
         let Some(reply) = reply else { return Ok(None) };
         self.seat.stage.world.advance()?;

@@ -51,7 +51,7 @@ impl Client<'_> {
     }
 
     /// Reads the next batch of the group, and checks it against the model.
-    pub(super) async fn read(&mut self, options: &str) -> Result<Option<Batch>, Violation> {
+    pub(super) async fn read(&mut self, options: &str) -> Checked<Option<Batch>> {
         let (world, count, sent_ms) = (&self.seat.stage.world, self.count, now_ms());
         self.group.model.borrow_mut().reading(&self.consumer);
         let Some(reply) =
@@ -107,7 +107,7 @@ impl Client<'_> {
         Ok(Some(batch))
     }
 
-    fn take_maps(&self, reply: &Value) -> Result<Option<(Batch, u32)>, Violation> {
+    fn take_maps(&self, reply: &Value) -> Checked<Option<(Batch, u32)>> {
         let (world, model) = (&self.seat.stage.world, self.group.model.borrow());
         convert(GroupBatch::read(reply).map_err(answer::unreadable(reply))?, |event| {
             let seen = model.wanted.complete(world, answer::seen(event))?;
@@ -115,7 +115,7 @@ impl Client<'_> {
         })
     }
 
-    fn take_rows(&self, reply: &Value) -> Result<Option<(Batch, u32)>, Violation> {
+    fn take_rows(&self, reply: &Value) -> Checked<Option<(Batch, u32)>> {
         let world = &self.seat.stage.world;
         let fields = FieldList::of([EventField::EventId]).expect("one field is a list");
         world.advance()?;
@@ -160,7 +160,7 @@ impl Client<'_> {
         batch: &Batch,
         next: u64,
         draw: &mut Prng,
-    ) -> Result<bool, Violation> {
+    ) -> Checked<bool> {
         let reason = if subcommand == "PARK" { " broken" } else { "" };
         self.send_finish(subcommand, batch, next, &format!("{next}{reason}"), draw).await
     }
@@ -173,7 +173,7 @@ impl Client<'_> {
         next: u64,
         rest: &str,
         draw: &mut Prng,
-    ) -> Result<bool, Violation> {
+    ) -> Checked<bool> {
         let arguments = format!("{} {} {rest}", batch.partition, batch.number);
         for _ in 0..2 {
             self.connect(draw).await;
@@ -211,8 +211,8 @@ impl Client<'_> {
 /// Returns the batch and its `tries`.
 fn convert<E>(
     batch: Option<GroupBatch<E>>,
-    event: impl Fn(&E) -> Result<Seen, Violation>,
-) -> Result<Option<(Batch, u32)>, Violation> {
+    event: impl Fn(&E) -> Checked<Seen>,
+) -> Checked<Option<(Batch, u32)>> {
     let Some(GroupBatch { delivery, next, tries, events, lane, .. }) = batch else {
         return Ok(None);
     };

@@ -172,12 +172,10 @@ pub(super) async fn diverge(operator: &mut Operator<'_>, node: u8, key: u32) -> 
     }
     operator.settle().await?;
     operator.seat.stage.count("divergences");
-    require(
-        fleet.machine(forked).host.files().iter().any(is_set_aside),
-        "members",
-        "fork-not-kept",
-        || format!("n{} has no copy of its diverged replica", forked + 1),
-    )
+    let is_kept = fleet.machine(forked).host.files().iter().any(is_set_aside);
+    require(is_kept, "members", "fork-not-kept", || {
+        format!("n{} has no copy of its diverged replica", forked + 1)
+    })
 }
 
 /// Appends three events without recording them in the model. The second and third appends ensure that the log on disk

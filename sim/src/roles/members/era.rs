@@ -77,7 +77,7 @@ async fn check_old_client(
     machine: usize,
     memory: &Memory,
     kept: &Positions,
-) -> Result<Option<()>, Violation> {
+) -> Checked<Option<()>> {
     let Some(mut link) = seat.connect(machine).await else { return Ok(None) };
     for (cursor, positions) in &memory.cursors {
         let is_kept = positions.iter().all(|(it, next)| kept.get(it).is_some_and(|it| it >= next));
@@ -129,29 +129,25 @@ async fn check_rewound(
     cursor: &str,
     positions: &Positions,
     kept: &Positions,
-) -> Result<Option<()>, Violation> {
+) -> Checked<Option<()>> {
     let reply = link.ask_line(&format!("EALL {cursor} COUNT 50")).await;
     let is_unavailable =
         |it: &Value| matches!(it, Value::Error { code, .. } if *code != ErrorCode::InvalidArg);
     let Some(reply) = reply.filter(|it| !is_unavailable(it)) else { return Ok(None) };
     for (partition, first) in first_sequences(seat, &reply)? {
         let shared = positions.get(&partition).min(kept.get(&partition)).copied().unwrap_or(0);
-        require(
-            first <= seat.stage.world.pass_trimmed(partition, shared, first)?,
-            "era",
-            "cursor-skips",
-            || {
-                format!(
-                    "partition {partition} continues at {first}, but the histories share only {shared} events"
-                )
-            },
-        )?;
+        let skips_nothing = first <= seat.stage.world.pass_trimmed(partition, shared, first)?;
+        require(skips_nothing, "era", "cursor-skips", || {
+            format!(
+                "partition {partition} continues at {first}, but the histories share only {shared} events"
+            )
+        })?;
     }
     Ok(Some(()))
 }
 
 /// Returns the sequence of each partition's first event in an `EALL` reply.
-fn first_sequences(seat: &Seat, reply: &Value) -> Result<Positions, Violation> {
+fn first_sequences(seat: &Seat, reply: &Value) -> Checked<Positions> {
     let page = FoundPage::read(reply)
         .map_err(|error| Violation::new("era", "cursor-refused", error.to_string()))?;
     let mut firsts = Positions::new();

@@ -5,7 +5,7 @@ use super::{Verb, orders};
 use crate::config::Trouble;
 use crate::disks::DIR;
 use crate::lane::everything::fleet::{Halt, Launch, Standing};
-use crate::violation::{Checked, Violation, require};
+use crate::violation::{Checked, require};
 use crate::workload::stage::{now_ms, sleep_ms};
 
 /// How long the operator waits for every bucket to have three voters.
@@ -20,10 +20,7 @@ const LISTENS_MS: u64 = 5_000;
 ///
 /// Only one member may lose data until a restore or recovery replaces the cluster, and none may if another fault could
 /// destroy a second replica.
-async fn stop_victim(
-    operator: &mut Operator<'_>,
-    node: u8,
-) -> Result<Option<(usize, usize)>, Violation> {
+async fn stop_victim(operator: &mut Operator<'_>, node: u8) -> Checked<Option<(usize, usize)>> {
     let (fleet, world) = (operator.seat.fleet(), &operator.seat.stage.world);
     let machine = fleet.member(node.into());
     let is_wished =

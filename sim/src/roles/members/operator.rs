@@ -89,7 +89,7 @@ impl<'a> Operator<'a> {
     }
 
     /// Acquires the lock that lets only one role at a time stop or start servers.
-    pub(super) async fn take_turn(&mut self) -> Result<MutexGuard<'a, ()>, Violation> {
+    pub(super) async fn take_turn(&mut self) -> Checked<MutexGuard<'a, ()>> {
         loop {
             let turn = within_ms(TURN_MS, self.seat.fleet().turn()).await;
             self.follow_era();
@@ -192,7 +192,7 @@ impl<'a> Operator<'a> {
     }
 
     /// Returns the node number of a machine, and queries the machine if it is not cached.
-    pub(super) async fn number_of(&mut self, machine: usize) -> Result<usize, Violation> {
+    pub(super) async fn number_of(&mut self, machine: usize) -> Checked<usize> {
         let began_ms = now_ms();
         loop {
             if let Some(number) = self.numbers.get(&machine) {
@@ -216,7 +216,7 @@ impl<'a> Operator<'a> {
     }
 
     /// Sends the command `line` to each member in turn until one acknowledges or rejects it.
-    pub(super) async fn insist(&self, via: u8, line: &str) -> Result<Outcome, Violation> {
+    pub(super) async fn insist(&self, via: u8, line: &str) -> Checked<Outcome> {
         let (began_ms, mut is_in_doubt, mut via) = (now_ms(), false, u64::from(via));
         loop {
             if let Some(mut link) = self.seat.connect(self.seat.fleet().member(via)).await {

@@ -103,12 +103,8 @@ fn record(
         Some(text) if wish.verb == Verb::Remove && text.contains("does not exist") => {}
         Some(text) => {
             let is_explained = text.contains("nodes would remain") && verb != Verb::Keep;
-            require(
-                is_explained && is_safe != Some(true),
-                "members",
-                "safe-order-refused",
-                || format!("{line}: {text}"),
-            )?;
+            let is_justified = is_explained && is_safe != Some(true);
+            require(is_justified, "members", "safe-order-refused", || format!("{line}: {text}"))?;
         }
     }
     wish.in_doubt = wish.in_doubt.or(is_in_doubt.then_some(verb));
@@ -203,7 +199,7 @@ pub(super) async fn set_paused(operator: &mut Operator<'_>, via: u8, word: &str)
 }
 
 /// Returns the replica ids of each bucket as `[voters, learners]`.
-fn holders(operator: &Operator<'_>) -> Result<Vec<[Vec<u64>; 2]>, Violation> {
+fn holders(operator: &Operator<'_>) -> Checked<Vec<[Vec<u64>; 2]>> {
     let world = &operator.seat.stage.world;
     world.disks.refresh()?;
     let latest = |bucket| world.disks.members(|members| members.latest(bucket));

@@ -126,10 +126,7 @@ async fn compare(operator: &Operator<'_>) -> Checked {
 
 /// Checks that each bucket's replicas are on active nodes, and that no other member has the bucket's log. Returns each
 /// bucket's voters and learners.
-fn compare_disks(
-    operator: &Operator<'_>,
-    states: &States,
-) -> Result<Vec<[Vec<usize>; 2]>, Violation> {
+fn compare_disks(operator: &Operator<'_>, states: &States) -> Checked<Vec<[Vec<usize>; 2]>> {
     let (fleet, world) = (operator.seat.fleet(), &operator.seat.stage.world);
     world.disks.refresh()?;
     let is_active = |node: &usize| states.get(node) == Some(&"active");
@@ -157,16 +154,12 @@ fn compare_disks(
                     && path.extension().is_some_and(|it| it == "seg")
             };
             let has_log = host.files().iter().any(|(path, _)| is_log(path));
-            require(
-                has_log == node.is_some_and(|it| holders.contains(it)),
-                "members",
-                "stray-files",
-                || {
-                    format!(
-                        "bucket {bucket} is on {holders:?}, but whether node {node:?} has its log is {has_log}"
-                    )
-                },
-            )?;
+            let matches_placement = has_log == node.is_some_and(|it| holders.contains(it));
+            require(matches_placement, "members", "stray-files", || {
+                format!(
+                    "bucket {bucket} is on {holders:?}, but whether node {node:?} has its log is {has_log}"
+                )
+            })?;
         }
         all.push([voters, learners]);
     }

@@ -104,18 +104,10 @@ pub(super) fn compare(
     let zone = |node: &usize| nodes.get(node).and_then(|row| row.zone);
     for member in seat.members() {
         let expected = fleet.machine(member).zone.get();
-        require(
-            operator.numbers.get(&member).and_then(zone) == expected,
-            "zones",
-            "not-recorded",
-            || {
-                format!(
-                    "n{} is in zone {expected:?}, but n{} shows {nodes:?}",
-                    member + 1,
-                    machine + 1
-                )
-            },
-        )?;
+        let is_recorded = operator.numbers.get(&member).and_then(zone) == expected;
+        require(is_recorded, "zones", "not-recorded", || {
+            format!("n{} is in zone {expected:?}, but n{} shows {nodes:?}", member + 1, machine + 1)
+        })?;
     }
     let flags = required_flags(&fleet.machine(machine).host, DIR);
     require(flags.contains("zones"), "zones", "flag-missing", || {

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::fmt::Display;
 
 use super::compare::{ensure, same, violation};
-use crate::violation::{Checked, Violation};
+use crate::violation::Checked;
 
 const METRICS_PAGE: &str = include_str!("../../../../sierradb/docs/reference/metrics.md");
 
@@ -108,7 +108,7 @@ pub(super) struct Figures {
 
 impl Figures {
     /// Parses the reply to `INFO`.
-    pub(super) fn of_info(text: &str) -> Result<Self, Violation> {
+    pub(super) fn of_info(text: &str) -> Checked<Self> {
         let mut figures = Self::default();
         for block in text.split("\r\n\r\n").filter(|block| !block.is_empty()) {
             let malformed = || violation("info/syntax", format!("INFO has the section {block:?}"));
@@ -125,7 +125,7 @@ impl Figures {
     }
 
     /// Parses a `/metrics` response, and checks that it declares exactly the metric names and types in `metrics.md`.
-    pub(super) fn of_metrics(text: &str, is_open_metrics: bool) -> Result<Self, Violation> {
+    pub(super) fn of_metrics(text: &str, is_open_metrics: bool) -> Checked<Self> {
         let (mut figures, mut types) = (Self::default(), Vec::new());
         for line in text.lines() {
             if let Some(declared) = line.strip_prefix("# TYPE ") {
@@ -159,7 +159,7 @@ impl Figures {
     }
 
     /// Returns the field or metric `name` as an integer. Fails if it is missing or not an integer.
-    pub(super) fn number(&self, name: &str) -> Result<u64, Violation> {
+    pub(super) fn number(&self, name: &str) -> Checked<u64> {
         let parsed = self.get(name).and_then(|value| value.parse().ok());
         parsed.ok_or_else(|| violation("figure/missing", format!("{name} is {:?}", self.get(name))))
     }

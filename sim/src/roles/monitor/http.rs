@@ -7,7 +7,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 use super::compare::{pick, same};
 use super::figures::Figures;
-use crate::violation::Violation;
+use crate::violation::Checked;
 
 /// The HTTP port of every server.
 pub(super) const HTTP_PORT: u16 = 9190;
@@ -84,7 +84,7 @@ pub(super) fn draw_accept(draw: &mut Prng) -> (&'static str, bool) {
 }
 
 /// Checks the format of a scrape and returns its samples.
-pub(super) fn samples(response: &Message, is_open_metrics: bool) -> Result<Figures, Violation> {
+pub(super) fn samples(response: &Message, is_open_metrics: bool) -> Checked<Figures> {
     let kind = response.header("content-type").split(';').next().unwrap_or_default();
     let expected = if is_open_metrics { "application/openmetrics-text" } else { "text/plain" };
     let found = (response.status(), kind, response.header("vary"));

@@ -43,7 +43,7 @@ fn silent(what: &str) -> Violation {
     violation("no-reply", format!("a healthy server does not answer {what}"))
 }
 
-async fn ask(link: &mut Link, line: &str) -> Result<Json, Violation> {
+async fn ask(link: &mut Link, line: &str) -> Checked<Json> {
     watch::ask(link, line).await?.ok_or_else(|| silent(line))
 }
 
@@ -88,11 +88,11 @@ pub(super) async fn run(seat: &Seat, seed: u64, stops: u64) -> Checked {
 }
 
 impl Inspection<'_> {
-    async fn connect(&self, machine: usize) -> Result<Link, Violation> {
+    async fn connect(&self, machine: usize) -> Checked<Link> {
         self.seat.connect(machine).await.ok_or_else(|| silent("HELLO"))
     }
 
-    async fn tool(&self, machine: usize, line: &str) -> Result<Exit, Violation> {
+    async fn tool(&self, machine: usize, line: &str) -> Checked<Exit> {
         watch::tool(self.seat, machine, line).await.ok_or_else(|| silent(line))
     }
 
@@ -102,7 +102,7 @@ impl Inspection<'_> {
         pick(&mut self.draw, &running.collect::<Vec<_>>())
     }
 
-    async fn until_right(&mut self) -> Result<Layout, Violation> {
+    async fn until_right(&mut self) -> Checked<Layout> {
         let deadline_ms = now_ms() + PATIENCE_MS;
         loop {
             match self.inspect().await {
@@ -112,7 +112,7 @@ impl Inspection<'_> {
         }
     }
 
-    async fn inspect(&mut self) -> Result<Layout, Violation> {
+    async fn inspect(&mut self) -> Checked<Layout> {
         let fleet = self.seat.fleet();
         let (mut links, mut buckets, mut is_cluster) = (BTreeMap::new(), Vec::new(), false);
         for machine in self.seat.members().into_iter().filter(|it| !self.stopped.contains(it)) {
@@ -167,7 +167,7 @@ impl Inspection<'_> {
     }
 
     /// Reads a member's disk, and checks that it has logs for exactly the buckets that `layout` assigns to the member.
-    fn read_disk(&self, layout: &Layout, node: u64, machine: usize) -> Result<Member, Violation> {
+    fn read_disk(&self, layout: &Layout, node: u64, machine: usize) -> Checked<Member> {
         let (fleet, world) = (self.seat.fleet(), &self.seat.stage.world);
         let (server, is_up) = (fleet.machine(machine), !self.stopped.contains(&machine));
         let held: Vec<u16> = layout
@@ -211,7 +211,7 @@ impl Inspection<'_> {
         layout: &Layout,
         node: u64,
         link: &mut Link,
-    ) -> Result<(Figures, Figures), Violation> {
+    ) -> Checked<(Figures, Figures)> {
         let (accept, is_open_metrics) = http::draw_accept(&mut self.draw);
         let response = watch::get(self.seat, link.machine, "/metrics", accept)
             .await
@@ -335,10 +335,8 @@ impl Inspection<'_> {
                 if self.stopped.is_empty() { "cluster wait" } else { "cluster wait --timeout 2" },
             )
             .await?;
-        exit.ensure(
-            (exit.code == 0) == self.stopped.is_empty(),
-            "success exactly if all nodes are up",
-        )?;
+        let is_expected_code = (exit.code == 0) == self.stopped.is_empty();
+        exit.ensure(is_expected_code, "success exactly if all nodes are up")?;
         let mut down = layout.members.keys().filter(|node| !layout.is_up(**node));
         down.try_for_each(|node| exit.expect(FAILED, &format!("\n  node {node} is down")))
     }
@@ -391,7 +389,7 @@ async fn check_groups(link: &mut Link, scrapes: &[Figures]) -> Checked {
     Ok(())
 }
 
-async fn finished_scrub(link: &mut Link) -> Result<Json, Violation> {
+async fn finished_scrub(link: &mut Link) -> Checked<Json> {
     let deadline_ms = now_ms() + PATIENCE_MS;
     loop {
         let progress = ask(link, "ECLUSTER SCRUB").await?;

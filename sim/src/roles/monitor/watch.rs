@@ -14,7 +14,7 @@ use crate::config::Trouble;
 use crate::lane::everything::fleet::Standing;
 use crate::net::WorldNet;
 use crate::roles::{Link, Seat};
-use crate::violation::{Checked, Violation};
+use crate::violation::Checked;
 use crate::workload::stage::{sleep_ms, within_ms};
 
 /// How long an HTTP request or a tool may take.
@@ -36,7 +36,7 @@ const RISING: [&str; 7] = [
 pub(super) struct Watch(BTreeMap<String, Figures>);
 
 /// Sends a request that a server always answers without an error.
-pub(super) async fn ask(link: &mut Link, line: &str) -> Result<Option<Json>, Violation> {
+pub(super) async fn ask(link: &mut Link, line: &str) -> Checked<Option<Json>> {
     let reply = link.ask_line(line).await.map(|reply| json_of(&reply));
     match reply.as_ref().filter(|reply| error_code(reply).is_some()) {
         Some(error) => Err(violation("reply/refused", format!("{line} got {error}"))),
@@ -148,10 +148,8 @@ async fn probe(seat: &Seat, machine: usize) -> Checked {
     let (was_down, boots) = (!server.host.is_up(), server.host.boots());
     if let Some(exit) = tool(seat, machine, "ping --timeout 1").await {
         let stayed_down = was_down && boots == server.host.boots();
-        exit.ensure(
-            exit.code == FAILED || (exit.code == 0 && !stayed_down),
-            "a failure if the server is down",
-        )?;
+        let is_expected_code = exit.code == FAILED || (exit.code == 0 && !stayed_down);
+        exit.ensure(is_expected_code, "a failure if the server is down")?;
     }
     let since_ms = fleet.calm_since_ms();
     let is_calm = || {

@@ -15,7 +15,7 @@ use super::check::{same, violation};
 use super::directory::Directory;
 use crate::oracle::syncs;
 use crate::roles::scratch::run_apart;
-use crate::violation::{Checked, Violation};
+use crate::violation::Checked;
 
 /// The path of the directory that the tools work on.
 pub(super) const DIR: &str = "/copy";
@@ -48,7 +48,7 @@ pub(super) struct Bench {
 
 /// The result, counters and trace hash of the work that `run` executed on the operator's machine.
 pub(super) struct Finished<T> {
-    pub(super) result: Result<T, Violation>,
+    pub(super) result: Checked<T>,
     pub(super) counts: BTreeMap<&'static str, u64>,
     pub(super) trace_hash: u128,
 }
@@ -57,7 +57,7 @@ pub(super) struct Finished<T> {
 pub(super) fn run<T: Send>(
     seed: u64,
     mutants: &BTreeSet<String>,
-    work: impl AsyncFnOnce(&mut Bench) -> Result<T, Violation> + Send,
+    work: impl AsyncFnOnce(&mut Bench) -> Checked<T> + Send,
 ) -> Finished<T> {
     let mut draw = Prng::new(seed);
     let config = SimConfig {

@@ -32,7 +32,7 @@ pub(super) fn same_items<T: PartialEq + Debug>(code: &str, found: &[T], expected
 }
 
 /// Requires that a call has succeeded.
-pub(super) fn succeeds<T, E: Debug>(code: &str, result: Result<T, E>) -> Result<T, Violation> {
+pub(super) fn succeeds<T, E: Debug>(code: &str, result: Result<T, E>) -> Checked<T> {
     result.map_err(|error| violation(code, brief(&error)))
 }
 

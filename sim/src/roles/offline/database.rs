@@ -17,7 +17,7 @@ use super::formats::{Log, Sizes};
 use super::removed;
 use crate::history::Seen;
 use crate::oracle::notes::{needed_flags, required_flags};
-use crate::violation::{Checked, Violation, require};
+use crate::violation::{Checked, require};
 use crate::workload::convert;
 
 /// Marker text in the payloads, metadata and tags of this role's events. It must not appear in a redacted export.
@@ -49,7 +49,7 @@ pub(super) async fn open(bench: &Bench, sizes: Sizes) -> Result<Database, OpenEr
 
 /// Appends to every bucket, and enough to one of them that it has several segments. Then closes or kills the database, and
 /// returns its files.
-pub(super) async fn grow(bench: &mut Bench, sizes: Sizes) -> Result<Directory, Violation> {
+pub(super) async fn grow(bench: &mut Bench, sizes: Sizes) -> Checked<Directory> {
     let database = succeeds("open/failed", open(bench, sizes).await)?;
     let key = |partition| uuid_v7_with_partition_hash_in(&bench.io, partition);
     let keys: Vec<Uuid> = (0..sizes.partitions).map(key).collect();
@@ -131,7 +131,7 @@ pub(super) async fn append(
     succeeds("append/refused", database.append_events(transaction).await).map(drop)
 }
 
-fn new_event(event_id: Uuid, stream: &str, payload: Vec<u8>) -> Result<NewEvent, Violation> {
+fn new_event(event_id: Uuid, stream: &str, payload: Vec<u8>) -> Checked<NewEvent> {
     Ok(NewEvent {
         event_id,
         stream_id: succeeds("append/invalid", StreamId::new(stream))?,
@@ -145,11 +145,7 @@ fn new_event(event_id: Uuid, stream: &str, payload: Vec<u8>) -> Result<NewEvent,
 
 /// Opens the copied directory, and checks that it returns exactly the events of `logs` and appends at the next
 /// sequence. Returns the database id.
-pub(super) async fn read_back(
-    bench: &mut Bench,
-    sizes: Sizes,
-    logs: &[Log],
-) -> Result<Uuid, Violation> {
+pub(super) async fn read_back(bench: &mut Bench, sizes: Sizes, logs: &[Log]) -> Checked<Uuid> {
     let database = succeeds("read-back/open", open(bench, sizes).await)?;
     let (needed, required) =
         (needed_flags(logs.iter().flat_map(Log::notes)), required_flags(&bench.host, dir()));
@@ -181,10 +177,7 @@ pub(super) async fn read_back(
 
 /// Reads a whole partition in batches. A batch may end early at a corrupt index page; the next read then rebuilds the
 /// index.
-pub(super) async fn read_partition(
-    database: &Database,
-    partition: u16,
-) -> Result<Vec<Seen>, Violation> {
+pub(super) async fn read_partition(database: &Database, partition: u16) -> Checked<Vec<Seen>> {
     let mut events: Vec<Seen> = Vec::new();
     loop {
         let rest = ReadRange::from(events.last().map_or(0, |it| it.sequence + 1), usize::MAX);

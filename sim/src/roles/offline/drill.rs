@@ -11,7 +11,7 @@ use super::{
     database, export, foreign, forge, index_pages, manifest, mistakes, preview, refusals, removed,
     repair, verify,
 };
-use crate::violation::{Checked, Violation};
+use crate::violation::Checked;
 
 /// The segment size of a newly created test database, small enough that a few appends fill a segment.
 const SMALL_SEGMENT_BYTES: u64 = 64 << 10;
@@ -80,7 +80,7 @@ pub(super) async fn recover(
     bench: &mut Bench,
     nodes: &[Node],
     corrupts: bool,
-) -> Result<Option<Directory>, Violation> {
+) -> Checked<Option<Directory>> {
     let cluster = |node: &Node| {
         Record::read(&node.directory).filter(|it| !it.is_marked).map(|it| (it.cluster, it.database))
     };

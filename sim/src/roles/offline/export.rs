@@ -21,7 +21,7 @@ use crate::history::Seen;
 use crate::oracle::retention::content_bytes;
 use crate::oracle::sharing::stored;
 use crate::oracle::{erased, notes};
-use crate::violation::{Checked, Violation};
+use crate::violation::Checked;
 
 /// An exported part with its bytes.
 type Part = (ExportedPart, Vec<u8>);
@@ -103,10 +103,7 @@ pub(super) async fn check(bench: &mut Bench, source: &Directory) -> Checked {
 }
 
 /// Runs an export. Returns each exported file part with its bytes, and the names of the files that could not be read.
-async fn run(
-    bench: &Bench,
-    options: ExportOptions,
-) -> Result<(Vec<Part>, BTreeSet<String>), Violation> {
+async fn run(bench: &Bench, options: ExportOptions) -> Checked<(Vec<Part>, BTreeSet<String>)> {
     let (mut export, unlisted) =
         succeeds("export/open", Export::open(&bench.io, dir(), options).await)?;
     same("export/open", unlisted, Vec::new())?;

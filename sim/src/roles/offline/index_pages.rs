@@ -15,7 +15,7 @@ use super::directory::{Directory, PAGE, span, used_len, wide};
 use super::formats::{Log, Sizes, flip};
 use crate::history::Seen;
 use crate::oracle::filter::selects;
-use crate::violation::{Checked, Violation};
+use crate::violation::Checked;
 
 /// The number of rounds, each of which corrupts one index page.
 const ROUNDS: usize = 4;
@@ -91,11 +91,7 @@ async fn load_streams(bench: &mut Bench, sizes: Sizes, logs: &[Log]) -> Checked 
     Ok(())
 }
 
-async fn search(
-    database: &Database,
-    partition: u16,
-    selector: Selector,
-) -> Result<Vec<Seen>, Violation> {
+async fn search(database: &Database, partition: u16, selector: Selector) -> Checked<Vec<Seen>> {
     let (search, mut found, mut next) = (Search::new(selector), Vec::new(), 0);
     loop {
         let page = database

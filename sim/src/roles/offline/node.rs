@@ -12,7 +12,7 @@ use super::directory::{Directory, PAGE, bucket_file, segment_file, used_len};
 use super::formats::{Checkpoint, Log, Sizes, StateSlot, recorded_end};
 use super::{database, export, verify};
 use crate::oracle::removals::REMOVABLE;
-use crate::violation::{Checked, Violation};
+use crate::violation::Checked;
 
 /// A copy of a server's directory.
 #[derive(Clone)]
@@ -98,7 +98,7 @@ impl Node {
     }
 
     /// Loads and verifies the directory. Returns whether all of its replicas are intact and in service.
-    pub(super) async fn verify(&self, bench: &mut Bench) -> Result<bool, Violation> {
+    pub(super) async fn verify(&self, bench: &mut Bench) -> Checked<bool> {
         bench.load(&self.directory);
         let is_quick = !self.may_be_corrupt && bench.draw.chance(1, 3);
         let depth = if is_quick { VerifyDepth::Quick } else { VerifyDepth::Full };

@@ -20,7 +20,7 @@ use super::node::{Node, Record, Replica};
 use super::repair::{self, Operator};
 use super::salvage::{Model, Victim, frame};
 use super::{database, verify};
-use crate::violation::Violation;
+use crate::violation::Checked;
 
 /// The output of `recover`.
 #[derive(Debug)]
@@ -97,7 +97,7 @@ pub(super) async fn drill(
     bench: &mut Bench,
     nodes: &[Node],
     corrupts: bool,
-) -> Result<Option<Directory>, Violation> {
+) -> Checked<Option<Directory>> {
     let mut directories: Vec<Directory> = nodes.iter().map(|it| it.directory.clone()).collect();
     let mut model = Model { replicas: nodes.iter().map(Node::replicas).collect(), victim: None };
     if corrupts {
@@ -169,7 +169,7 @@ async fn interrupt(
     first: &Directory,
     others: &[PathBuf],
     operations: u64,
-) -> Result<Option<Uuid>, Violation> {
+) -> Checked<Option<Uuid>> {
     let fault = bench.draw.chance(1, 2).then(|| bench.disk_error());
     if fault.is_none() {
         let end = operations - bench.draw.below(operations / 2 + 1);
@@ -208,7 +208,7 @@ async fn check_result(
     model: &Model,
     first: &Directory,
     report: &Report,
-) -> Result<Directory, Violation> {
+) -> Checked<Directory> {
     let sizes = Sizes::of(first);
     model.check_logs(&bench.snapshot(), report)?;
     let cut_short = report.salvage.iter().filter(|it| it.ends_in_corruption).map(|it| it.bucket);

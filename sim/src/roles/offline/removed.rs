@@ -22,7 +22,7 @@ use super::{database, recover, verify};
 use crate::history::Seen;
 use crate::oracle::erased;
 use crate::oracle::removals::{REMOVABLE, Removals};
-use crate::violation::{Checked, Violation};
+use crate::violation::Checked;
 
 /// How long to keep a database open so that it can overwrite the content of its erased events.
 const REDACTION_TIME: Duration = Duration::from_secs(2);
@@ -135,7 +135,7 @@ pub(super) async fn drill_regions(bench: &mut Bench, sizes: Sizes) -> Checked {
 
 /// Creates a database with compacted and redacted segments, and returns its visible events. Its last trim
 /// can still be undone.
-async fn create(bench: &mut Bench, sizes: Sizes) -> Result<Vec<Seen>, Violation> {
+async fn create(bench: &mut Bench, sizes: Sizes) -> Checked<Vec<Seen>> {
     bench.load(&Directory::default());
     let database = succeeds("open/failed", database::open(bench, sizes).await)?;
     for feature in [Feature::Redaction, Feature::Trim] {

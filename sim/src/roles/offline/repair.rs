@@ -20,7 +20,7 @@ use super::directory::{Directory, bucket_file, segment_file, span, used_len, wid
 use super::formats::{Frame, Log, Sizes};
 use super::{database, verify};
 use crate::history::Seen;
-use crate::violation::{Checked, Violation};
+use crate::violation::Checked;
 
 /// The maximum number of times that `repair` is run on a bucket. Several may be needed, because one repair can uncover
 /// corruption that an index file or a checkpoint was hiding.
@@ -99,7 +99,7 @@ impl Operator {
 
 /// Repairs the corrupted directory loaded on `bench`, and returns the result. Sometimes reloads the corrupted directory
 /// and repeats the repair, interrupting it with a power loss or disk error.
-pub(super) async fn drill(bench: &mut Bench, case: Case<'_>) -> Result<Directory, Violation> {
+pub(super) async fn drill(bench: &mut Bench, case: Case<'_>) -> Checked<Directory> {
     let (bucket, sizes) = (case.log.bucket, Sizes::of(case.original));
     let cuts_tail = bench.draw.chance(1, 3);
     bench.actions.push(format!("repair of bucket {bucket}, cutting the tail: {cuts_tail}"));
@@ -158,7 +158,7 @@ async fn interrupt(bench: &mut Bench, operator: &mut Operator, operations: u64) 
 }
 
 /// Compares the files of the repaired directory with the model, and returns them.
-fn check_files(bench: &Bench, case: Case<'_>, operator: &Operator) -> Result<Directory, Violation> {
+fn check_files(bench: &Bench, case: Case<'_>, operator: &Operator) -> Checked<Directory> {
     let (repaired, prefix) = (bench.snapshot(), bucket_file(operator.bucket, ""));
     if !operator.has_started_server {
         let is_foreign = |name: &&str| !name.starts_with(&prefix) && !name.starts_with("ends");
@@ -187,7 +187,7 @@ fn check_events<'a>(
     operator: &Operator,
     is_proven: bool,
     log: &'a Log,
-) -> Result<Vec<&'a Seen>, Violation> {
+) -> Checked<Vec<&'a Seen>> {
     let cut = operator.cut.unwrap_or(u64::MAX);
     let fates = case.fates().filter(|_| operator.cut.is_none());
     let first_affected = case.affected().next().map_or(u64::MAX, |frame| frame.index);

@@ -9,7 +9,7 @@ use super::directory::{Directory, wide};
 use super::formats::{Frame, Log, Sizes};
 use super::node::{Record, Replica};
 use super::recover::{Report, path};
-use crate::violation::{Checked, Violation};
+use crate::violation::Checked;
 
 /// The frame that the test has corrupted in one or more of the input directories of `recover`.
 #[derive(Debug)]
@@ -185,7 +185,7 @@ impl Model {
         bench: &Bench,
         first: &Directory,
         report: &Report,
-    ) -> Result<Fork, Violation> {
+    ) -> Checked<Fork> {
         let fork = Fork::load(&bench.io, dir()).await;
         let fork =
             fork.ok_or_else(|| violation("recover/history", "there is no file `history`"))?;

@@ -14,10 +14,10 @@ use super::check::{ensure, same, same_items, succeeds};
 use super::directory::{Directory, PAGE, wide};
 use super::findings::{Item, Prediction, item};
 use super::formats::{Frame, Log};
-use crate::violation::{Checked, Violation};
+use crate::violation::Checked;
 
 /// Runs `verify`, and checks that the report is consistent in itself.
-pub(super) async fn run(bench: &Bench, options: VerifyOptions) -> Result<VerifyReport, Violation> {
+pub(super) async fn run(bench: &Bench, options: VerifyOptions) -> Checked<VerifyReport> {
     let mut told = BTreeSet::new();
     let mut on_progress = |at: sierradb::VerifyProgress| {
         told.insert(at.bucket_id);
@@ -150,7 +150,7 @@ pub(super) async fn check_settled(bench: &Bench, corrupt_files: &[&str]) -> Chec
 
 /// Runs `dump` on a segment and normalises its items: error causes are cleared, and redacted events get a payload
 /// length of 0.
-pub(super) async fn dump(bench: &Bench, name: &str) -> Result<Vec<DumpItem>, Violation> {
+pub(super) async fn dump(bench: &Bench, name: &str) -> Checked<Vec<DumpItem>> {
     let mut items = Vec::new();
     let mut add = |item| match (item, items.last_mut()) {
         (DumpItem::Compacted { .. }, Some(DumpItem::Header { .. })) => {}

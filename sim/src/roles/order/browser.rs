@@ -13,7 +13,7 @@ use crate::history::Seen;
 use crate::oracle::filter::{Span, Wanted};
 use crate::oracle::order::{check_position, position};
 use crate::roles::{Link, Seat, narrow, pick};
-use crate::violation::{Checked, Violation, require};
+use crate::violation::{Checked, require};
 use crate::workload::answer;
 
 /// The maximum number of pages of one read.
@@ -61,7 +61,7 @@ pub(super) async fn browse(seat: &Seat, draw: &mut Prng) -> Checked {
 
 impl Browser<'_> {
     /// Returns `None` if no reply arrives, or an error that a fault explains.
-    async fn ask(&mut self, command: AnyCommand) -> Result<Option<Value>, Violation> {
+    async fn ask(&mut self, command: AnyCommand) -> Checked<Option<Value>> {
         if !self.link.is_open() {
             return Ok(None);
         }
@@ -161,7 +161,7 @@ impl Browser<'_> {
     }
 
     /// Checks received events against the filter and the model.
-    fn take(&self, events: &[TaggedEvent]) -> Result<Vec<Seen>, Violation> {
+    fn take(&self, events: &[TaggedEvent]) -> Checked<Vec<Seen>> {
         let world = &self.seat.stage.world;
         world.advance()?;
         let take = |event| {

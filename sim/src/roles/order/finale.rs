@@ -7,7 +7,7 @@ use super::hidden;
 use super::reader::Reader;
 use crate::lane::everything::fleet::{Halt, Standing};
 use crate::oracle::notes;
-use crate::violation::{Checked, Violation, require};
+use crate::violation::{Checked, require};
 use crate::workload::stage::{now_ms, sleep_ms};
 
 /// The time allowed to detect a dead link, elect leaders and serve a read.
@@ -17,11 +17,7 @@ const SERVED_WITHIN_MS: u64 = 15_000;
 const POLL_MS: u64 = 400;
 
 /// Retries an ordered read on `machine` until it succeeds. Returns false on timeout.
-async fn insist(
-    reader: &mut Reader<'_>,
-    machine: usize,
-    draw: &mut Prng,
-) -> Result<bool, Violation> {
+async fn insist(reader: &mut Reader<'_>, machine: usize, draw: &mut Prng) -> Checked<bool> {
     let deadline_ms = now_ms() + SERVED_WITHIN_MS;
     while now_ms() < deadline_ms {
         if reader.connect(machine).await {

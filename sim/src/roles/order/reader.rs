@@ -126,7 +126,7 @@ impl<'a> Reader<'a> {
         &mut self,
         cursor: &Cursor,
         draw: &mut Prng,
-    ) -> Result<Option<FoundPage>, Violation> {
+    ) -> Checked<Option<FoundPage>> {
         let Some(mut link) = self.link.take().filter(Link::is_open) else { return Ok(None) };
         let host = &self.seat.fleet().machine(link.machine).host;
         let sent = Sent {
@@ -162,7 +162,7 @@ impl<'a> Reader<'a> {
         cursor: &Cursor,
         count: usize,
         reply: &Value,
-    ) -> Result<FoundPage, Violation> {
+    ) -> Checked<FoundPage> {
         let (stage, world) = (&self.seat.stage, &self.seat.stage.world);
         let page = FoundPage::read(reply)
             .map_err(|error| Violation::new("wire", "reply", error.to_string()))?;

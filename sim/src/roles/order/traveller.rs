@@ -9,7 +9,7 @@ use sierradb_protocol::{AnyCommand, Command, ErrorCode, Key, Position, Value};
 use crate::history::Failure;
 use crate::oracle::order::check_position;
 use crate::roles::{Link, Seat, narrow};
-use crate::violation::{Checked, Violation, require};
+use crate::violation::{Checked, require};
 use crate::workload::answer::{self, Awaited, Shape};
 use crate::workload::judge::Attempt;
 
@@ -41,7 +41,7 @@ async fn write(
     link: &mut Link,
     key: u32,
     after: Option<Position>,
-) -> Result<Option<Position>, Violation> {
+) -> Checked<Option<Position>> {
     let (Command::EAppend(append), Awaited::Append { attempt, partition, .. }) =
         seat.submit(key, 0)?
     else {

@@ -286,7 +286,7 @@ impl<'a> Admin<'a> {
         pending: &Pending,
         reply: &Value,
         is_calm: bool,
-    ) -> Result<Ending, Violation> {
+    ) -> Checked<Ending> {
         let stage = &self.seat.stage;
         let cause = match reply {
             Value::Error { code: ErrorCode::Err, text } => {

@@ -155,16 +155,10 @@ fn check_counts(before: &Snapshot, after: &Snapshot, caused: &[Key]) -> Checked 
         format!("the log has {found:?}, not {expected:?}")
     })?;
     let unlogged = before.unlogged.zip(after.unlogged);
-    require(
-        unlogged.is_none_or(|(before, after)| before == after),
-        "rights",
-        "denial-counters",
-        || {
-            format!(
-                "the counters of INFO minus the counts of the log went from and to {unlogged:?}"
-            )
-        },
-    )
+    let is_unchanged = unlogged.is_none_or(|(before, after)| before == after);
+    require(is_unchanged, "rights", "denial-counters", || {
+        format!("the counters of INFO minus the counts of the log went from and to {unlogged:?}")
+    })
 }
 
 /// Checks that `ACL LOG` has one entry per key, most recently denied first, and that an updated entry keeps its id and

@@ -116,16 +116,10 @@ impl<'a> Visitor<'a> {
         let (least_ms, took_ms) =
             ((FIRST_DELAY_MS << earlier.min(6)).min(MAX_DELAY_MS), now_ms() - sent_ms);
         // Allow slack: a server's clock may drift, and the clocks of two hosts differ by up to one tick.
-        require(
-            took_ms + 2 + self.seat.spec().settings.tick_ms >= least_ms,
-            "rights",
-            "login-delay",
-            || {
-                format!(
-                    "after {earlier} wrong passwords, the next one was refused within {took_ms} ms"
-                )
-            },
-        )
+        let is_delayed = took_ms + 2 + self.seat.spec().settings.tick_ms >= least_ms;
+        require(is_delayed, "rights", "login-delay", || {
+            format!("after {earlier} wrong passwords, the next one was refused within {took_ms} ms")
+        })
     }
 
     async fn check_identity(

@@ -106,16 +106,12 @@ async fn check_same_id(draw: &mut Prng, client: &mut Client) -> Attempt {
         client.ask("AUTH reader any").await?;
         let reply = client.ask(&format!("EGET {id}")).await?;
         let is_found = readable.contains(&&text(field(&reply, "stream_id")));
-        require(
-            is_found || (readable.is_empty() && reply == Value::Null),
-            "rights",
-            "found",
-            || {
-                format!(
-                    "{streams:?} have the event id, and a user that may read {readable:?} got {reply:?}"
-                )
-            },
-        )?;
+        let is_expected = is_found || (readable.is_empty() && reply == Value::Null);
+        require(is_expected, "rights", "found", || {
+            format!(
+                "{streams:?} have the event id, and a user that may read {readable:?} got {reply:?}"
+            )
+        })?;
     }
     Ok(())
 }

@@ -126,12 +126,10 @@ impl<'a> Stranger<'a> {
             request.len() > MAX_ARGUMENTS || request.iter().any(|it| it.len() > MAX_ARGUMENT_BYTES);
         let is_cut_off = text(&reply).starts_with("Protocol error: unauthenticated");
         let needs_login = matches!(reply, Value::Error { code: ErrorCode::NoAuth, .. });
-        require(
-            if is_too_large { !needs_login } else { !is_cut_off },
-            "rights",
-            "size-before-login",
-            || format!("a request with {} arguments got {reply:?}", request.len()),
-        )?;
+        let is_expected = if is_too_large { !needs_login } else { !is_cut_off };
+        require(is_expected, "rights", "size-before-login", || {
+            format!("a request with {} arguments got {reply:?}", request.len())
+        })?;
         if is_cut_off {
             reply = Value::Error { code: ErrorCode::NoAuth, text: text(&reply) };
         }

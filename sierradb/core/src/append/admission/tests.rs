@@ -1,5 +1,3 @@
-use std::task::Waker;
-
 use bytes::Bytes;
 use futures_util::FutureExt;
 use sierradb_protocol::{EventName, ExpectedVersion, StreamId};
@@ -10,6 +8,7 @@ use super::super::testing::{Committed, PLACE, key};
 use super::*;
 use crate::base::event::AppendResult;
 use crate::base::transaction::{EventDraft, IdOrigin, NewEvent};
+use crate::segment::testing::new_event;
 
 fn start(last_index: u64) -> PlanStart {
     PlanStart { last_index, next_sequences: vec![last_index - 1], last_append_time_ns: 0 }
@@ -21,15 +20,7 @@ fn admission() -> Admission {
 }
 
 fn event(id: u128, stream: &str) -> NewEvent {
-    NewEvent {
-        event_id: Uuid::from_u128(id),
-        stream_id: StreamId::new(stream).unwrap(),
-        stream_version: ExpectedVersion::Any,
-        event_name: "Happened".into(),
-        timestamp: 1,
-        payload: vec![],
-        metadata: vec![],
-    }
+    new_event(id, stream, vec![])
 }
 
 /// Submits an append of event `id`.

@@ -4,16 +4,14 @@ use sierradb_protocol::{EventName, ExpectedVersion, StreamId};
 use smallvec::smallvec;
 use uuid::Uuid;
 
-use super::super::planned::{Planned, PlannedEvent};
+use super::super::planned::PlannedEvent;
 use super::*;
-use crate::base::knobs::{JOINED_FRAME_BYTES, SPARE_MEMORY_BYTES};
-use crate::base::limits::{MAX_BATCH_BYTES, MAX_BATCH_FRAMES};
 use crate::base::transaction::{EventDraft, IdOrigin};
 use crate::index::lookup::StreamPlace;
 use crate::index::memory::streams::StreamRef;
 use crate::segment::event_codec::event_keys;
 use crate::segment::file::{FIRST_FRAME_OFFSET, SegmentHeader};
-use crate::segment::frame::{EntryFields, decode};
+use crate::segment::frame::decode;
 
 /// Adds a single-event entry to `outbox` and returns its frame length. The payload is `payload_len` copies of `byte`,
 /// and the stream is already indexed in segment `known_in`.

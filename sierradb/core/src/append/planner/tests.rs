@@ -3,6 +3,7 @@ use sierradb_protocol::{CurrentVersion, ExpectedVersion};
 use super::super::testing::{Committed, PLACE, key};
 use super::*;
 use crate::base::transaction::{DefaultKey, NewEvent};
+use crate::segment::testing::new_event;
 
 struct Bench {
     planner: Planner,
@@ -44,15 +45,7 @@ impl Bench {
 }
 
 fn event(id: u128, expected: ExpectedVersion) -> NewEvent {
-    NewEvent {
-        event_id: Uuid::from_u128(id),
-        stream_id: StreamId::new("s").unwrap(),
-        stream_version: expected,
-        event_name: "Happened".into(),
-        timestamp: 1,
-        payload: vec![],
-        metadata: vec![],
-    }
+    NewEvent { stream_version: expected, ..new_event(id, "s", vec![]) }
 }
 
 fn version(planned: &Planned) -> u64 {

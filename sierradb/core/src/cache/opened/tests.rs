@@ -1,8 +1,5 @@
-use std::sync::Arc;
-
-use bytes::Bytes;
 use futures_util::FutureExt;
-use sierradb_protocol::{PartitionId, StreamId};
+use sierradb_protocol::StreamId;
 use tokio::runtime::Builder;
 
 use super::*;

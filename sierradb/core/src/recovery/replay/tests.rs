@@ -2,9 +2,8 @@ use uuid::Uuid;
 
 use super::*;
 use crate::cache::block_cache::{BlockCache, CacheOptions};
-use crate::checkpoint::delta::LogPosition;
 use crate::segment::event_codec::{EventFlags, NewEventRef, encode_transaction};
-use crate::segment::frame::{Frame, LogEntry};
+use crate::segment::frame::LogEntry;
 use crate::segment::testing::{TestSegment, file, now};
 
 /// Writes three frames, applies `change` to the file, and calls `log_end` for a checkpoint that ends after the second.

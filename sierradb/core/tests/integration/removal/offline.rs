@@ -9,22 +9,19 @@ use sierradb::removal::{Removal, Targets};
 use sierradb::repair::{
     accept_hole, accept_tail_loss, find_hole_loss, find_manifest, find_tail_loss, rebuild_manifest,
 };
-use sierradb::{
-    DumpItem, ExpectedVersion, Feature, Problem, ReadRange, Soundness, VerifyOptions, dump_segment,
-    verify,
-};
+use sierradb::{DumpItem, ExpectedVersion, Feature, Problem, ReadRange, Soundness, dump_segment};
 use sierradb_io::sim::{CrashKind, CrashPoint};
 
 use super::world::{DIR, PARTITION, World, file, stream};
 use super::{simulated, single, trim_most};
+use crate::support::verify_dir;
 
 fn segment(number: u64) -> String {
     file(&format!("{number:010}.seg"))
 }
 
 async fn repairable(world: &World) -> Vec<Problem> {
-    let report =
-        verify(&world.io, Path::new(DIR), VerifyOptions::default(), &mut |_| {}).await.unwrap();
+    let report = verify_dir(&world.io, DIR).await;
     assert_eq!(report.soundness, Soundness::Repairable, "{:?}", report.findings);
     report.findings.into_iter().map(|it| it.problem).collect()
 }

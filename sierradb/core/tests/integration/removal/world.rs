@@ -7,12 +7,13 @@ use bytes::Bytes;
 use sierradb::removal::{Removal, Targets};
 use sierradb::{
     Database, DatabaseOptions, Direction, EventRecord, ExpectedVersion, Extension, Feature,
-    NewEvent, PartitionId, ReadRange, Search, Selector, StreamId, Transaction, VerifyOptions,
-    verify,
+    NewEvent, PartitionId, ReadRange, Search, Selector, StreamId, Transaction,
 };
 use sierradb_io::sim::SimHost;
 use sierradb_io::{Io, Prng};
 use uuid::Uuid;
+
+use crate::support::{new_event, no_reserve_options, verify_dir};
 
 pub(super) const DIR: &str = "/data";
 pub(super) const PARTITION: PartitionId = PartitionId::new(0);
@@ -49,14 +50,7 @@ pub(super) struct World {
 }
 
 async fn open(io: &Io) -> Database {
-    let options = DatabaseOptions {
-        partition_count: 1,
-        bucket_count: 1,
-        segment_size_bytes: 64 << 10,
-        cache_block_bytes: 4096,
-        min_free_bytes: 0,
-        ..DatabaseOptions::default()
-    };
+    let options = DatabaseOptions { cache_block_bytes: 4096, ..no_reserve_options() };
     Database::open_with(io.clone(), Path::new(DIR), options).await.unwrap()
 }
 
@@ -204,8 +198,7 @@ impl World {
     pub(super) async fn close_and_verify(&self) {
         self.idle().await;
         self.db.close().await;
-        let report =
-            verify(&self.io, Path::new(DIR), VerifyOptions::default(), &mut |_| {}).await.unwrap();
+        let report = verify_dir(&self.io, DIR).await;
         assert!(report.findings.is_empty(), "{:?}", report.findings);
     }
 
@@ -276,13 +269,8 @@ impl World {
 
 pub(super) fn event(id: u64, stream_number: u64, payload: &[u8]) -> NewEvent {
     NewEvent {
-        event_id: Uuid::from_u128(id.into()),
-        stream_id: stream(stream_number),
-        stream_version: ExpectedVersion::Any,
         event_name: "Moved".to_owned(),
-        timestamp: 1,
-        payload: payload.to_vec(),
-        metadata: Vec::new(),
+        ..new_event(id.into(), stream(stream_number).as_str(), payload.to_vec())
     }
 }
 

@@ -9,6 +9,7 @@ use sierradb::{EventRecord, OpenError};
 use sierradb_io::sim::{CrashKind, CrashPoint, Metadata, SimConfig, run_with, search_size};
 
 use super::*;
+use crate::support::{new_event, verify_dir};
 
 const PARTITIONS: u16 = 4;
 
@@ -25,7 +26,7 @@ impl Dice {
 
 async fn open_wide(host: &SimHost) -> (Io, Database) {
     let io = host.boot();
-    let options = DatabaseOptions { partition_count: PARTITIONS, ..options() };
+    let options = DatabaseOptions { partition_count: PARTITIONS, ..no_reserve_options() };
     let db = Database::open_with(io.clone(), Path::new(DIR), options).await.unwrap();
     (io, db)
 }
@@ -132,7 +133,7 @@ async fn accept(host: &SimHost, dice: &mut Dice) -> Option<bool> {
     }
     if host.until_crash(accept_hole(&io, dir, &loss)).await.is_none() {
         let io = host.boot();
-        let options = DatabaseOptions { partition_count: PARTITIONS, ..options() };
+        let options = DatabaseOptions { partition_count: PARTITIONS, ..no_reserve_options() };
         match Database::open_with(io, dir, options).await {
             Err(OpenError::Repairing { bucket_id, .. }) => assert_eq!(bucket_id, 0),
             opened => opened.unwrap().close().await,
@@ -170,8 +171,7 @@ async fn damage_and_accept(host: &SimHost, dice: &mut Dice, before: &[Vec<EventR
 
     open_wide(host).await.1.close().await; // builds missing indexes
     let io = host.boot();
-    let report = verify(&io, Path::new(DIR), VerifyOptions::default(), &mut |_| {}).await;
-    let report = report.unwrap();
+    let report = verify_dir(&io, DIR).await;
     assert_eq!(report.soundness, Soundness::Sound, "{report:?}");
     let (_, db) = open_wide(host).await;
     let after = all_events(&db).await;
@@ -302,15 +302,7 @@ fn repair_recovers_the_length_of_a_stream_from_the_index_file() {
         append(&db, 0..10).await;
         let short = StreamId::new("short").unwrap();
         for id in 1..=2 {
-            let event = NewEvent {
-                event_id: Uuid::from_u128(id),
-                stream_id: short.clone(),
-                stream_version: ExpectedVersion::Any,
-                event_name: "Happened".into(),
-                timestamp: 1,
-                payload: vec![],
-                metadata: vec![],
-            };
+            let event = new_event(id, short.as_str(), vec![]);
             let transaction = Transaction::new(KEY, KEY, vec![event]).unwrap();
             db.append_events(transaction).await.unwrap();
         }

@@ -1,6 +1,7 @@
 //! Tests for unreadable sectors in the data that startup must read.
 
 use super::*;
+use crate::support::verify_dir;
 
 /// Closes the database and deletes its checkpoint, so that the next startup replays the whole log.
 async fn close(host: &SimHost, db: Database) {
@@ -156,8 +157,8 @@ fn log_whose_only_page_of_frames_is_unreadable_can_be_truncated() {
         let io = host.boot();
         let loss = find_tail_loss(&io, Path::new(DIR), 0).await.unwrap();
         accept_tail_loss(&io, Path::new(DIR), &loss).await.unwrap();
-        let report = verify(&io, Path::new(DIR), VerifyOptions::default(), &mut |_| {}).await;
-        assert_eq!(report.unwrap().soundness, Soundness::Sound);
+        let report = verify_dir(&io, DIR).await;
+        assert_eq!(report.soundness, Soundness::Sound);
         let (_, db) = open(&host).await;
         append(&db, 0..5).await;
         db.close().await;

@@ -14,14 +14,19 @@ pub(crate) fn one_event(key: Uuid, event_id: u64, payload_len: usize) -> Transac
 
 /// Like `one_event`, but with one event for each id.
 pub(crate) fn events(key: Uuid, event_ids: Range<u64>, payload_len: usize) -> Transaction {
-    let event = |event_id| NewEvent {
-        event_id: Uuid::from_u128(u128::from(event_id)),
-        stream_id: StreamId::new("stream").unwrap(),
+    let event = |event_id| new_event(u128::from(event_id), "stream", vec![7; payload_len]);
+    Transaction::new(key, key, event_ids.map(event)).unwrap()
+}
+
+/// Returns an event without metadata that expects any version of its stream.
+pub(crate) fn new_event(event_id: u128, stream: &str, payload: Vec<u8>) -> NewEvent {
+    NewEvent {
+        event_id: Uuid::from_u128(event_id),
+        stream_id: StreamId::new(stream).unwrap(),
         stream_version: ExpectedVersion::Any,
         event_name: "Happened".into(),
         timestamp: 1,
-        payload: vec![7; payload_len],
+        payload,
         metadata: vec![],
-    };
-    Transaction::new(key, key, event_ids.map(event)).unwrap()
+    }
 }

@@ -8,7 +8,7 @@ use crate::args::{Args, Upper, set_once};
 use crate::command::arguments::{bounded, switch_on};
 use crate::command::filter_options::{FilterOptions, encode_filter};
 use crate::command::follow_from::FollowFrom;
-use crate::command::suggest::{ArgPosition, unknown_option};
+use crate::command::suggest::unknown_option;
 use crate::command::table::AnyCommand;
 use crate::command::words::Words;
 use crate::filter::Filter;
@@ -90,14 +90,7 @@ impl GroupUpdate {
                     set_once(&mut update.revisit_ms, "REVISIT", None)?
                 }
                 option if update.take(option, args)? => {}
-                _ => {
-                    return Err(unknown_option(
-                        "EGROUP UPDATE",
-                        OPTIONS,
-                        &word,
-                        ArgPosition::Elsewhere,
-                    ));
-                }
+                _ => return Err(unknown_option("EGROUP UPDATE", OPTIONS, &word)),
             }
         }
         Ok(EGroup::Update(update).into())
@@ -171,14 +164,7 @@ impl GroupSeek {
                 b"DRYRUN" => switch_on(&mut is_dry_run, "DRYRUN")?,
                 b"ALL" => set_once(&mut all, "ALL", Filter::default())?,
                 option if filter.take(option, args)? => {}
-                _ => {
-                    return Err(unknown_option(
-                        "EGROUP SEEK",
-                        OPTIONS,
-                        &word,
-                        ArgPosition::Elsewhere,
-                    ));
-                }
+                _ => return Err(unknown_option("EGROUP SEEK", OPTIONS, &word)),
             }
         }
         let filter = Some(filter.finish()?).filter(|it| *it != Filter::default());
@@ -193,9 +179,7 @@ impl GroupSeek {
     pub(super) fn encode(&self, words: &mut Words) {
         encode_start(self.from.as_ref(), self.start, words);
         words.option("LANES", self.lanes);
-        if self.is_dry_run {
-            words.keyword("DRYRUN");
-        }
+        words.flag("DRYRUN", self.is_dry_run);
         match &self.filter {
             Some(filter) if *filter == Filter::default() => words.keyword("ALL"),
             Some(filter) => encode_filter(filter, words),

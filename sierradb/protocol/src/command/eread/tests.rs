@@ -7,10 +7,8 @@ use crate::cursor::Cursor;
 use crate::partition::PartitionSet;
 
 fn eread(line: &str) -> ERead {
-    match parsed(line) {
-        Command::ERead(command) => command,
-        other => panic!("{other:?}"),
-    }
+    let Command::ERead(command) = parsed(line) else { panic!("{line}") };
+    command
 }
 
 #[test]

@@ -8,10 +8,8 @@ use crate::partition::PartitionSelector;
 use crate::range::{RangeEnd, RangeStart};
 
 fn escan(line: &str) -> EScan {
-    match parsed(line) {
-        Command::EScan(command) => command,
-        other => panic!("{other:?}"),
-    }
+    let Command::EScan(command) = parsed(line) else { panic!("{line}") };
+    command
 }
 
 #[test]

@@ -6,17 +6,13 @@ use crate::command::{EAck, EPSub, EUnsub};
 use crate::partition::{PartitionItem, PartitionSelector, PartitionSet};
 
 fn esub(line: &str) -> ESub {
-    match parsed(line) {
-        Command::ESub(command) => command,
-        other => panic!("{other:?}"),
-    }
+    let Command::ESub(command) = parsed(line) else { panic!("{line}") };
+    command
 }
 
 fn epsub(line: &str) -> EPSub {
-    match parsed(line) {
-        Command::EPSub(command) => command,
-        other => panic!("{other:?}"),
-    }
+    let Command::EPSub(command) = parsed(line) else { panic!("{line}") };
+    command
 }
 
 fn names(command: &ESub) -> Vec<&str> {

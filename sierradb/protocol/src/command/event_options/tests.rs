@@ -9,17 +9,13 @@ use crate::command::{EAppend, EMAppend};
 use crate::request::{Request, Span};
 
 fn eappend(line: &str) -> EAppend {
-    match parsed(line) {
-        Command::EAppend(command) => command,
-        other => panic!("{other:?}"),
-    }
+    let Command::EAppend(command) = parsed(line) else { panic!("{line}") };
+    command
 }
 
 fn emappend(line: &str) -> EMAppend {
-    match parsed(line) {
-        Command::EMAppend(command) => command,
-        other => panic!("{other:?}"),
-    }
+    let Command::EMAppend(command) = parsed(line) else { panic!("{line}") };
+    command
 }
 
 #[test]

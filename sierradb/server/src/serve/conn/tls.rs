@@ -1,6 +1,6 @@
 //! TLS on the client port: detects a handshake by the first byte, and reloads certificates at runtime.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use sierradb_io::{Io, Mono, Stream};
@@ -10,6 +10,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use crate::base::config::TlsConfig;
 use crate::base::limits::{HANDSHAKE_TIMEOUT, LINGER_TIMEOUT, TLS_FILES_INTERVAL};
 use crate::base::metrics::Counter;
+use crate::base::mutex::lock;
 
 /// The first byte of a TLS handshake. No RESP request starts with it.
 const HANDSHAKE_RECORD: u8 = 0x16;
@@ -66,7 +67,7 @@ impl Tls {
 
     /// Returns the validity period of the loaded certificate.
     pub(crate) fn validity(&self) -> Validity {
-        self.lock().acceptor.validity()
+        lock(&self.state).acceptor.validity()
     }
 
     /// Performs the TLS handshake, or passes an allowed plaintext connection through. Returns `None` if the client is
@@ -91,7 +92,7 @@ impl Tls {
         }
         let left =
             if may_be_plain { HANDSHAKE_TIMEOUT } else { deadline.since(self.io.clock().now()) };
-        let acceptor = Arc::clone(&self.lock().acceptor);
+        let acceptor = Arc::clone(&lock(&self.state).acceptor);
         match self.io.timeout(left, acceptor.accept(stream)).await {
             Some(Ok(stream)) => return Some(stream),
             Some(Err(error)) => self.count_refusal(peer, &error.to_string()),
@@ -110,7 +111,7 @@ impl Tls {
 
     /// Reloads the TLS files now, and logs the outcome even if it is the same as before.
     pub(crate) async fn reload_and_report(&self) {
-        self.lock().warned = None;
+        lock(&self.state).warned = None;
         if self.check_files().await {
             let expiry = self.validity().expiry();
             tracing::info!(target: "sierradb", "reloaded the TLS files; the certificate expires at {expiry}");
@@ -137,7 +138,7 @@ impl Tls {
     /// certificate that is not valid yet is tried again at each check, so it is loaded as soon as it becomes valid.
     async fn reload(&self) -> Result<(), ReloadError> {
         let pems = self.config.files.read(&self.io).await?;
-        if pems == self.lock().pems {
+        if pems == lock(&self.state).pems {
             return Ok(());
         }
         let acceptor = Arc::new(TlsAcceptor::new(&pems)?);
@@ -150,7 +151,7 @@ impl Tls {
             .warnings()
             .iter()
             .for_each(|warning| tracing::warn!(target: "sierradb", "{warning}"));
-        let mut state = self.lock();
+        let mut state = lock(&self.state);
         (state.pems, state.acceptor) = (pems, acceptor);
         drop(state);
         tracing::info!(target: "sierradb", "the TLS files have changed; new connections use them");
@@ -174,7 +175,7 @@ impl Tls {
     }
 
     fn warn_once(&self, warning: Option<String>) {
-        let previous = std::mem::replace(&mut self.lock().warned, warning.clone());
+        let previous = std::mem::replace(&mut lock(&self.state).warned, warning.clone());
         if let Some(warning) = warning.filter(|it| Some(it) != previous.as_ref()) {
             tracing::warn!(target: "sierradb", "{warning}");
         }
@@ -182,17 +183,13 @@ impl Tls {
 
     fn count_refusal(&self, peer: std::net::SocketAddr, cause: &str) {
         self.refused.add(1);
-        let (now, mut state) = (self.io.clock().now(), self.lock());
+        let (now, mut state) = (self.io.clock().now(), lock(&self.state));
         if now >= state.next_told {
             state.next_told = now + REFUSALS_TOLD;
             drop(state);
             let count = self.refused.get();
             tracing::warn!(target: "sierradb", count, "refused a connection from {peer}: {cause}");
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, AcceptorState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -195,6 +195,6 @@ pub(crate) fn reset_stats(caller: &Caller<'_>) -> Reply {
     Reply::OK
 }
 
-fn number(value: impl TryInto<i64>) -> Value {
+pub(super) fn number(value: impl TryInto<i64>) -> Value {
     Value::Integer(value.try_into().unwrap_or(i64::MAX))
 }

@@ -13,6 +13,7 @@ use sierradb_net::multiaddr;
 use sierradb_protocol::command::ECluster;
 use sierradb_protocol::{PartitionId, PartitionSelector, Refusal, Value};
 
+use super::diagnose::number;
 use crate::data::member::node_of;
 use crate::data::store::{Store, no_leader};
 use crate::serve::handler::Caller;
@@ -190,10 +191,6 @@ fn scrub(database: &Database) -> Value {
 
 fn key(name: &str) -> Value {
     Value::Simple(name.to_owned())
-}
-
-fn number(value: impl TryInto<i64>) -> Value {
-    Value::Integer(value.try_into().unwrap_or(i64::MAX))
 }
 
 fn map<const N: usize>(entries: [(&str, Value); N]) -> Value {

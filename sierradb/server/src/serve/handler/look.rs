@@ -6,6 +6,7 @@ use sierradb_protocol::command::{ESInfo, MEMORY_SAMPLES};
 use sierradb_protocol::reply::StreamInfo;
 use sierradb_protocol::{PartitionId, StreamId, Value};
 
+use super::diagnose::number;
 use crate::base::errors;
 use crate::data::store::Store;
 use crate::serve::handler::Caller;
@@ -126,8 +127,4 @@ fn answer(
         }
     });
     Work::Read { future, partition: Some(partition) }
-}
-
-fn number(value: u64) -> Value {
-    Value::Integer(i64::try_from(value).unwrap_or(i64::MAX))
 }

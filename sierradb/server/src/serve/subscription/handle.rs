@@ -1,7 +1,7 @@
 //! The state of one subscription that its connection and its task share.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::task::Context;
 
 use futures_util::task::AtomicWaker;
@@ -12,6 +12,7 @@ use tokio::sync::{Notify, Semaphore};
 use uuid::Uuid;
 
 use crate::base::knobs::SUBSCRIPTION_READERS;
+use crate::base::mutex::lock;
 use crate::serve::pubsub::Form;
 use crate::serve::subscription::window::Window;
 
@@ -140,10 +141,4 @@ impl Subscription {
         self.acknowledged.notify_one();
         Ok(())
     }
-}
-
-/// Locks `mutex`, ignoring poisoning. The guarded values change in a single step, so a panic cannot leave them
-/// inconsistent.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

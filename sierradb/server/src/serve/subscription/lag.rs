@@ -9,7 +9,7 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use sierradb::{ReadError, Source, Sources, Subject};
@@ -17,6 +17,7 @@ use uuid::Uuid;
 
 use crate::base::clients::Client;
 use crate::base::limits::{LAG_SUBSCRIPTIONS, LAG_TIMEOUT};
+use crate::base::mutex::lock;
 use crate::read::batch::{SourceBatch, read_on};
 use crate::serve::shared::Shared;
 use crate::serve::subscription::handle::Subscription;
@@ -190,11 +191,6 @@ async fn measure_one(shared: &Shared, tracked: &Tracked) -> Result<Lag, ReadErro
             .map_or(unsent_age, age)
             .max(unsent_age),
     })
-}
-
-/// Locks `mutex`, ignoring poisoning, because lag data remains usable after a panic.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! The entries of `ACL LOG`: denied logins and requests, with similar ones grouped.
 
 use std::collections::VecDeque;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 
 use sierradb_io::Io;
 use sierradb_protocol::command::Spec;
@@ -10,6 +10,7 @@ use sierradb_protocol::{Quoted, Refusal};
 use crate::base::clients::Client;
 use crate::base::limits::{DENIALS_GROUPED_MS, DENIALS_KEPT};
 use crate::base::metrics::Counter;
+use crate::base::mutex::lock;
 
 /// The most recent denials, and counters of all denials.
 #[derive(Debug, Default)]
@@ -77,18 +78,18 @@ impl Denials {
 
     /// Returns up to `count` entries, newest first.
     pub(crate) fn newest(&self, count: usize) -> Vec<Denial> {
-        self.lock().1.iter().take(count).cloned().collect()
+        lock(&self.log).1.iter().take(count).cloned().collect()
     }
 
     pub(crate) fn forget(&self) {
-        self.lock().1.clear();
+        lock(&self.log).1.clear();
     }
 
     fn note(&self, io: &Io, client: &Client, reason: &'static str, object: Object, user: &str) {
         let context = if client.is_in_transaction() { "multi" } else { "toplevel" };
         let (now_ms, client) =
             (io.clock().wall().0, client.line(io.clock().now()).trim_end().to_owned());
-        let (next_id, entries) = &mut *self.lock();
+        let (next_id, entries) = &mut *lock(&self.log);
         let is_alike = |it: &Denial| {
             (it.reason, it.context, &it.object, it.user.as_str())
                 == (reason, context, &object, user)
@@ -114,9 +115,5 @@ impl Denials {
         };
         entries.truncate(DENIALS_KEPT - 1);
         entries.push_front(denial);
-    }
-
-    fn lock(&self) -> MutexGuard<'_, (u64, VecDeque<Denial>)> {
-        self.log.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

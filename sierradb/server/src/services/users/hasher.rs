@@ -14,7 +14,7 @@
 
 use std::collections::VecDeque;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use sierradb_io::{Io, Mono, TaskName, mutant};
@@ -25,6 +25,7 @@ use super::user::User;
 use crate::base::clients::Client;
 use crate::base::knobs::FAILED_HASHES_KEPT;
 use crate::base::limits::{CLOSED_LOGIN_PAUSE, LOGIN_GRACE};
+use crate::base::mutex::lock;
 
 /// A login attempt whose password must be hashed before it can be checked.
 pub(super) struct Login {
@@ -70,7 +71,7 @@ impl Hasher {
     pub(super) async fn check(self: Arc<Self>, io: Io, login: Login) {
         let (done, wait) = oneshot::channel();
         let had_thread = {
-            let mut queue = self.lock();
+            let mut queue = lock(&self.queue);
             queue.waiting.push((login, done));
             std::mem::replace(&mut queue.has_thread, true)
         };
@@ -83,27 +84,23 @@ impl Hasher {
 
     async fn work(self: Arc<Self>, io: Io) {
         loop {
-            if self.lock().has_just_failed(io.clock().now()) {
+            if lock(&self.queue).has_just_failed(io.clock().now()) {
                 // Pause, so that a client that disconnects right after sending its login is detected as closed.
                 let is_held = mutant!(io, right_login_waits);
                 io.sleep(if is_held { CLOSED_LOGIN_PAUSE } else { LOGIN_GRACE }).await;
             }
-            let next = self.lock().next(io.clock().now());
+            let next = lock(&self.queue).next(io.clock().now());
             match next {
                 Next::Hash(login, _done) => {
                     login.user.learn(&login.password);
                     if !login.user.admits(&login.guess) {
-                        self.lock().record_failure(&login, io.clock().now());
+                        lock(&self.queue).record_failure(&login, io.clock().now());
                     }
                 }
                 Next::Wait => {}
                 Next::End => return,
             }
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Queue> {
-        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -6,12 +6,13 @@
 
 use std::collections::VecDeque;
 use std::fmt::Write;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use sha2::{Digest as _, Sha256};
 use sierradb_io::Io;
 
 use crate::base::knobs::WRONG_GUESSES_KEPT;
+use crate::base::mutex::lock;
 
 type Digest = [u8; 32];
 
@@ -84,7 +85,7 @@ impl Password {
     }
 
     fn guess(&self) -> Option<Guess> {
-        match &*self.known() {
+        match &*lock(&self.known) {
             Known::Is(digest) => Some(Guess(*digest)),
             Known::IsNot(_) => None,
         }
@@ -92,7 +93,7 @@ impl Password {
 
     /// Whether [`Self::learn`] must run before [`Self::is`] can check this guess.
     pub(super) fn needs_hash(&self, Guess(given): &Guess) -> bool {
-        matches!(&*self.known(), Known::IsNot(wrong) if !wrong.contains(given))
+        matches!(&*lock(&self.known), Known::IsNot(wrong) if !wrong.contains(given))
     }
 
     /// Verifies `text` against the stored hash, and caches the result. This is slow.
@@ -102,7 +103,7 @@ impl Password {
             return;
         }
         let is_right = self.hash().is_some_and(|hash| slow::verifies(hash, text));
-        match &mut *self.known() {
+        match &mut *lock(&self.known) {
             known if is_right => *known = Known::Is(guess.0),
             Known::IsNot(wrong) => {
                 if wrong.len() == WRONG_GUESSES_KEPT.get() {
@@ -117,11 +118,7 @@ impl Password {
     /// Compares a guess with the cached digest in constant time.
     pub(super) fn is(&self, Guess(given): &Guess) -> bool {
         let differs = |own: &Digest| own.iter().zip(given).fold(0, |sum, (a, b)| sum | (a ^ b));
-        matches!(&*self.known(), Known::Is(own) if differs(own) == 0)
-    }
-
-    fn known(&self) -> MutexGuard<'_, Known> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+        matches!(&*lock(&self.known), Known::Is(own) if differs(own) == 0)
     }
 }
 

@@ -348,12 +348,10 @@ impl Course {
         };
         (0..self.story.sizes.buckets).try_for_each(|bucket| {
             let latest = members.latest(bucket);
-            require(
-                latest.voters.iter().all(|id| machine_of(*id) != own),
-                "members",
-                "forgotten-early",
-                || format!("machine {own} was removed but votes in bucket {bucket}: {latest:x?}"),
-            )
+            let has_no_vote = latest.voters.iter().all(|id| machine_of(*id) != own);
+            require(has_no_vote, "members", "forgotten-early", || {
+                format!("machine {own} was removed but votes in bucket {bucket}: {latest:x?}")
+            })
         })
     }
 }

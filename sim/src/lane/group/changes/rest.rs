@@ -38,7 +38,7 @@ impl View {
 
 impl Course {
     /// Checks that the cluster has converged, and returns the view that all nodes share.
-    pub(super) fn require_rest(&self) -> Result<View, Violation> {
+    pub(super) fn require_rest(&self) -> Checked<View> {
         let (views, operator) = (self.views.borrow(), self.operator.borrow());
         self.require_rest_of(&views)?;
         require(operator.is_done(self.story.wishes.len()), "liveness", "orders-left", || {

@@ -14,7 +14,7 @@ use crate::roles::commands::log::{self, Source, Starts};
 use crate::roles::commands::replies::{
     Reply, bulk, ensure, number, number_after, refused, shown, simple,
 };
-use crate::violation::{Checked, Violation};
+use crate::violation::Checked;
 
 /// The maximum number of subscriptions per connection.
 const LIMIT: usize = 1_024;
@@ -143,7 +143,7 @@ impl Client<'_> {
         pending: &mut Pending,
         command: &Command,
         reply: Reply<'_>,
-    ) -> Result<bool, Violation> {
+    ) -> Checked<bool> {
         if self.is_excused(pending, reply)? {
             return Ok(true);
         }
@@ -188,7 +188,7 @@ impl Client<'_> {
         pending: &Pending,
         wanted: &[(Form, Channel)],
         reply: Reply<'_>,
-    ) -> Result<bool, Violation> {
+    ) -> Checked<bool> {
         let is_new = |it: &&(Form, Channel)| {
             self.session.find_channel(&it.1.name, it.0.is_pattern()).is_none()
         };
@@ -241,7 +241,7 @@ impl Client<'_> {
         names: &[Bytes],
         is_pattern: bool,
         reply: Reply<'_>,
-    ) -> Result<bool, Violation> {
+    ) -> Checked<bool> {
         let any_left = |client: &Self| {
             let mut all =
                 client.session.subscriptions.iter().filter(|it| it.form.is_pattern() == is_pattern);

@@ -15,7 +15,7 @@ use crate::roles::commands::appends::checked_streams;
 use crate::roles::find::keys::default_key;
 use crate::roles::find::vocabulary::{Topic, stream_id};
 use crate::roles::link::Link;
-use crate::violation::{Checked, Violation, require};
+use crate::violation::{Checked, require};
 use crate::workload::answer;
 
 impl Writer<'_> {
@@ -74,7 +74,7 @@ impl Writer<'_> {
         sent: &Sent,
         code: ErrorCode,
         text: &str,
-    ) -> Result<bool, Violation> {
+    ) -> Checked<bool> {
         let (seat, request) = (self.words.seat, &sent.write.request);
         let mut streams = request
             .events
@@ -142,7 +142,7 @@ impl Writer<'_> {
         &self,
         register: impl FnOnce() -> Write,
         draw: &mut Prng,
-    ) -> Result<Option<Write>, Violation> {
+    ) -> Checked<Option<Write>> {
         let since_ms = self.words.seat.healthy_since_ms();
         let Some(mut link) = self.words.seat.connect_any(draw).await else { return Ok(None) };
         let write = register();

@@ -16,7 +16,7 @@ use crate::roles::monitor::compare::{
     error_code, extend, field, json_of, pick, same, same_json, text, violation,
 };
 use crate::roles::monitor::figures::Figures;
-use crate::violation::{Checked, Violation};
+use crate::violation::Checked;
 use crate::workload::resp::{self, Unread};
 
 /// The maximum number of times that the sandbox polls for a reply.
@@ -66,7 +66,7 @@ impl Connection {
     }
 
     /// Decodes newly received bytes into `replies`, and returns the number of bytes received.
-    pub(super) fn receive(&mut self) -> Result<usize, Violation> {
+    pub(super) fn receive(&mut self) -> Checked<usize> {
         let before = self.input.len();
         self.is_closed |= take_arrived(&mut self.stream, &mut self.input);
         let arrived = self.input.len() - before;
@@ -85,13 +85,13 @@ impl Connection {
 
 impl Sandbox {
     /// Opens a socket to a port of the sandbox.
-    pub(super) async fn dial(&self, port: u16) -> Result<Box<dyn Stream>, Violation> {
+    pub(super) async fn dial(&self, port: u16) -> Checked<Box<dyn Stream>> {
         let stream = self.io.net().connect("127.0.0.1", port).await;
         stream.map_err(|error| violation("sandbox/connect", error.to_string()))
     }
 
     /// Opens a connection and returns its id. If the server is at its client limit, first closes another connection.
-    pub(super) async fn connect(&mut self) -> Result<u64, Violation> {
+    pub(super) async fn connect(&mut self) -> Checked<u64> {
         self.make_room().await;
         let stream = self.dial(PORT).await?;
         let connection =
@@ -111,7 +111,7 @@ impl Sandbox {
     }
 
     /// Picks or opens a connection other than [`CONTROL`], and returns its id.
-    pub(super) async fn any_connection(&mut self, draw: &mut Prng) -> Result<u64, Violation> {
+    pub(super) async fn any_connection(&mut self, draw: &mut Prng) -> Checked<u64> {
         let ids: Vec<u64> = self.connections.keys().copied().filter(|id| *id != CONTROL).collect();
         if ids.is_empty() || draw.chance(1, 4) {
             self.connect().await
@@ -121,7 +121,7 @@ impl Sandbox {
     }
 
     /// Picks a connection as `any_connection` does, and switches it to RESP3.
-    pub(super) async fn resp3_connection(&mut self, draw: &mut Prng) -> Result<u64, Violation> {
+    pub(super) async fn resp3_connection(&mut self, draw: &mut Prng) -> Checked<u64> {
         let id = self.any_connection(draw).await?;
         self.ask(id, "HELLO 3").await?;
         Ok(id)
@@ -148,7 +148,7 @@ impl Sandbox {
     }
 
     /// Sends a request whose arguments are separated by single spaces.
-    pub(super) async fn send(&mut self, id: u64, line: &str) -> Result<Pending, Violation> {
+    pub(super) async fn send(&mut self, id: u64, line: &str) -> Checked<Pending> {
         let words: Vec<&str> = line.split(' ').collect();
         let mut request = format!("*{}\r\n", words.len());
         request.extend(words.iter().map(|word| format!("${}\r\n{word}\r\n", word.len())));
@@ -161,7 +161,7 @@ impl Sandbox {
     }
 
     /// Waits for the next reply on a connection, and returns it with its length.
-    pub(super) async fn reply(&mut self, id: u64) -> Result<(Json, usize), Violation> {
+    pub(super) async fn reply(&mut self, id: u64) -> Checked<(Json, usize)> {
         for _ in 0..PATIENCE {
             if let Some(reply) = self.connection(id).replies.pop_front() {
                 return Ok(reply);
@@ -195,14 +195,14 @@ impl Sandbox {
     }
 
     /// Waits for the reply to a request, and records the expected request log line.
-    pub(super) async fn finish(&mut self, pending: Pending) -> Result<Json, Violation> {
+    pub(super) async fn finish(&mut self, pending: Pending) -> Checked<Json> {
         let (reply, _) = self.reply(pending.id).await?;
         self.record(pending, &reply);
         Ok(reply)
     }
 
     /// Sends a request and returns its reply.
-    pub(super) async fn ask(&mut self, id: u64, line: &str) -> Result<Json, Violation> {
+    pub(super) async fn ask(&mut self, id: u64, line: &str) -> Checked<Json> {
         let pending = self.send(id, line).await?;
         self.finish(pending).await
     }
@@ -213,7 +213,7 @@ impl Sandbox {
     }
 
     /// Reads a section of `INFO`.
-    pub(super) async fn info(&mut self, section: &str) -> Result<Figures, Violation> {
+    pub(super) async fn info(&mut self, section: &str) -> Checked<Figures> {
         Figures::of_info(text(&self.ask(CONTROL, format!("INFO {section}").trim_end()).await?))
     }
 

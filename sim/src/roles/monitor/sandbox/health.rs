@@ -16,7 +16,7 @@ use crate::roles::monitor::compare::{ensure, error_code, field, number, pick, sa
 use crate::roles::monitor::figures::Figures;
 use crate::roles::monitor::http::{self, HTTP_PORT, Message};
 use crate::roles::monitor::tools::{self, Exit, FAILED, Readiness, UNCHECKED};
-use crate::violation::{Checked, Violation};
+use crate::violation::Checked;
 use crate::workload::stage::{sleep_ms, within_ms};
 
 /// The maximum number of open connections on the HTTP port.
@@ -36,7 +36,7 @@ impl Sandbox {
     }
 
     /// Sends an HTTP request, which must be answered without any time passing.
-    pub(super) async fn http(&self, request: &str, headers: &str) -> Result<Message, Violation> {
+    pub(super) async fn http(&self, request: &str, headers: &str) -> Checked<Message> {
         let exchange = http::exchange(self.dial(HTTP_PORT).await?, request, headers);
         let response = within_ms(100, exchange).await.flatten();
         response.ok_or_else(|| violation("http/no-response", format!("{request} got no response")))
@@ -78,7 +78,7 @@ impl Sandbox {
     }
 
     /// Runs a command-line tool that opens one connection. The tool's requests are excluded from the request log check.
-    async fn tool(&mut self, line: &str, http_address: Option<&str>) -> Result<Exit, Violation> {
+    async fn tool(&mut self, line: &str, http_address: Option<&str>) -> Checked<Exit> {
         self.make_room().await;
         let line = format!("{line} --server 127.0.0.1:{PORT}");
         let exit = within_ms(1_000, Box::pin(tools::run(&self.io, &line, http_address))).await;
@@ -182,11 +182,7 @@ impl Sandbox {
 
     /// Checks that the journal, `INFO`, metrics and readiness probes all report that `buckets` refuse appends. Returns
     /// each bucket's last journal line.
-    async fn check_refusing(
-        &mut self,
-        draw: &mut Prng,
-        buckets: &[u64],
-    ) -> Result<Vec<Json>, Violation> {
+    async fn check_refusing(&mut self, draw: &mut Prng, buckets: &[u64]) -> Checked<Vec<Json>> {
         self.process.refusing = buckets.len();
         let lines = self.sampled_events("bucket").await?;
         let last_of = |bucket| lines.iter().rfind(|line| number(line, "bucket") == bucket).cloned();

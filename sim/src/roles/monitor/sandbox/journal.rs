@@ -10,7 +10,7 @@ use super::lifecycle::REQUEST_LOG_BYTES;
 use crate::disks::DIR;
 use crate::roles::monitor::compare::{ensure, extend, field, number, same, same_json, text};
 use crate::roles::words;
-use crate::violation::{Checked, Violation};
+use crate::violation::Checked;
 
 /// The maximum delay before the server writes a buffered line to its debug journal.
 const WRITE_DELAY_US: u64 = 10 * MILLI;
@@ -90,7 +90,7 @@ impl Sandbox {
 
     /// Returns the lines of a ring log (a debug log that alternates between two files), oldest first. Checks that the
     /// files have consecutive sequence numbers and are within their size limit.
-    fn ring(&self, name: &str) -> Result<Vec<String>, Violation> {
+    fn ring(&self, name: &str) -> Checked<Vec<String>> {
         let mut halves = Vec::new();
         for half in [0, 1] {
             let path = format!("{DIR}/debug/{name}.{half}.jsonl");
@@ -147,7 +147,7 @@ impl Sandbox {
 
     /// Advances the clock until the server samples its state, and returns the lines of type `kind` in the `events` ring
     /// log.
-    pub(super) async fn sampled_events(&mut self, kind: &str) -> Result<Vec<Json>, Violation> {
+    pub(super) async fn sampled_events(&mut self, kind: &str) -> Checked<Vec<Json>> {
         self.advance(SECOND).await?;
         self.flush_journal().await?;
         let lines = self.ring("events")?;

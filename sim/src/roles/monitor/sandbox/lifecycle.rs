@@ -16,7 +16,7 @@ use crate::disks::DIR;
 use crate::roles::monitor::compare::{ensure, field, pick, same, text, violation};
 use crate::roles::monitor::holdings::Holdings;
 use crate::roles::monitor::http::HTTP_PORT;
-use crate::violation::{Checked, Violation};
+use crate::violation::Checked;
 
 pub(super) const MIN_FREE_BYTES: u64 = 1 << 20;
 pub(super) const SEGMENT_BYTES: u64 = 128 << 10;
@@ -111,7 +111,7 @@ impl Setup {
         self.number("scrub.interval_hours") > 0
     }
 
-    fn config(&self, sources: &Sources) -> Result<Config, Violation> {
+    fn config(&self, sources: &Sources) -> Checked<Config> {
         let machine = Machine { cores: 4, process_id: 4_711, ..Machine::default() };
         let config = config::load(sources).and_then(|loaded| config::check(loaded, &machine));
         let mut config = config.map_err(|error| violation("settings/refused", error.0))?;
@@ -122,10 +122,7 @@ impl Setup {
 
 impl Sandbox {
     /// Starts a server on a new machine with the same deliberate bugs enabled as the host `like`.
-    pub(in crate::roles::monitor) async fn start(
-        like: &SimHost,
-        seed: u64,
-    ) -> Result<Self, Violation> {
+    pub(in crate::roles::monitor) async fn start(like: &SimHost, seed: u64) -> Checked<Self> {
         let mut draw = Prng::new(seed);
         let config = SimConfig {
             host: 200,
@@ -138,7 +135,7 @@ impl Sandbox {
         Self::start_on(SimHost::new(seed, config), Setup::draw(&mut draw)).await
     }
 
-    pub(super) async fn start_on(host: SimHost, setup: Setup) -> Result<Self, Violation> {
+    pub(super) async fn start_on(host: SimHost, setup: Setup) -> Checked<Self> {
         host.make_dir(DIR);
         host.put_file("/proc/self/status", STATUS.as_bytes());
         host.put_file("/proc/self/stat", STAT.as_bytes());
@@ -165,7 +162,7 @@ impl Sandbox {
         &self,
         sources: &Sources,
         clock: Arc<ManualClock>,
-    ) -> Result<Result<Server, String>, Violation> {
+    ) -> Checked<Result<Server, String>> {
         let io = self.io.clone().with_clock(clock.clone());
         let started = clock.drive(Server::start(io, self.setup.config(sources)?)).await;
         let started = started.ok_or_else(|| violation("sandbox/start", "the startup hangs"))?;

@@ -33,7 +33,7 @@ use super::{Sandbox, settle};
 use crate::roles::monitor::compare::{ensure, items, text, violation};
 use crate::roles::monitor::figures::Figures;
 use crate::roles::monitor::http::Message;
-use crate::violation::{Checked, Violation};
+use crate::violation::Checked;
 use crate::workload::stage::sleep_ms;
 
 /// The port of the trace collector.
@@ -102,7 +102,7 @@ impl Runner {
         all.fold(text.to_owned(), |text, (name, value)| text.replace(&name, &value))
     }
 
-    async fn step(&mut self, step: &str) -> Result<String, Violation> {
+    async fn step(&mut self, step: &str) -> Checked<String> {
         let (verb, rest) = step.split_once(' ').unwrap_or((step, ""));
         let sandbox = &mut self.sandbox;
         let figures = if self.info.below(rest).is_empty() { &self.metrics } else { &self.info };
@@ -157,7 +157,7 @@ impl Runner {
         self.sandbox.send(parse(id)?, &request.replace("\"\"", "")).await.map(drop)
     }
 
-    fn read(&mut self, id: u64) -> Result<String, Violation> {
+    fn read(&mut self, id: u64) -> Checked<String> {
         let connection = self.sandbox.connection(id);
         connection.receive()?;
         let mut parts: Vec<_> = connection.replies.drain(..).map(|it| render(it.0)).collect();
@@ -168,7 +168,7 @@ impl Runner {
         Ok(parts.join(" "))
     }
 
-    async fn export(&self, status: &str) -> Result<String, Violation> {
+    async fn export(&self, status: &str) -> Checked<String> {
         let accepted = self.collector.as_ref().and_then(|it| it.accept().now_or_never()?.ok());
         let Some((mut stream, _)) = accepted else { return Ok(String::new()) };
         let (mut bytes, mut ids) = (Vec::new(), BTreeSet::new());
@@ -191,7 +191,7 @@ impl Runner {
     }
 }
 
-fn parse(word: &str) -> Result<u64, Violation> {
+fn parse(word: &str) -> Checked<u64> {
     word.parse().map_err(|_| violation("script", format!("{word:?} is not a step or a number")))
 }
 

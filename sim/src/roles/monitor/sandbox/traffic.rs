@@ -14,7 +14,7 @@ use super::{CONTROL, Sandbox};
 use crate::history::Seen;
 use crate::roles::monitor::compare::{error_code, extend, field, items, pick, same, same_json};
 use crate::roles::narrow;
-use crate::violation::{Checked, Violation};
+use crate::violation::Checked;
 
 /// The sandbox's stream names. The last name must be escaped in JSON.
 const STREAMS: [&str; 6] = ["s0", "s1", "s2", "s3", "s4", "s\"5\\"];
@@ -109,11 +109,7 @@ impl Sandbox {
     }
 
     /// Sends an append, and records the fields expected in its request log line.
-    pub(super) async fn send_append(
-        &mut self,
-        id: u64,
-        append: &Append,
-    ) -> Result<Pending, Violation> {
+    pub(super) async fn send_append(&mut self, id: u64, append: &Append) -> Checked<Pending> {
         let mut pending = self.send(id, &append.line).await?;
         let partition = self.partition_of(append.stream);
         pending.logged = json!({ "partition": partition });

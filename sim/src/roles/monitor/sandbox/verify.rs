@@ -9,7 +9,7 @@ use super::{CONTROL, Sandbox};
 use crate::roles::monitor::compare::ensure;
 use crate::roles::monitor::figures::Figures;
 use crate::roles::monitor::http;
-use crate::violation::{Checked, Violation};
+use crate::violation::Checked;
 
 impl Sandbox {
     /// Checks the `INFO` fields and metrics that depend on faults, restarts and stored data.
@@ -43,7 +43,7 @@ impl Sandbox {
     }
 
     /// Scrapes `/metrics` with random `Accept` headers.
-    pub(super) async fn scrape(&mut self, draw: &mut Prng) -> Result<Figures, Violation> {
+    pub(super) async fn scrape(&mut self, draw: &mut Prng) -> Checked<Figures> {
         let (accept, is_open_metrics) = http::draw_accept(draw);
         http::samples(&self.http("GET /metrics", accept).await?, is_open_metrics)
     }

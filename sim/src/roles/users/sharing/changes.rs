@@ -52,7 +52,7 @@ impl Sent {
         self,
         seat: &Seat,
         reply: &Value,
-    ) -> Result<Option<Ending>, Violation> {
+    ) -> Checked<Option<Ending>> {
         let Value::Error { code, text } = reply else { return Ok(None) };
         let is_calm =
             seat.fleet().machine(self.machine).calm_since_ms().is_some_and(|it| it < self.at_ms);
@@ -118,7 +118,7 @@ pub(super) async fn send(
     machine: usize,
     user: &'static str,
     kind: Kind,
-) -> Result<Option<Link>, Violation> {
+) -> Checked<Option<Link>> {
     let (history, server) = (&seat.stage.sharing, via(seat, machine));
     let link = seat.connect(machine).await.filter(|_| server == via(seat, machine));
     let Some(mut link) = link.filter(|_| history.borrow().has_begun()) else { return Ok(None) };
@@ -159,7 +159,7 @@ pub(in crate::roles::users) async fn request(
     seat: &Seat,
     link: &mut Link,
     line: &str,
-) -> Result<Ending, Violation> {
+) -> Checked<Ending> {
     let sent = Sent::now(seat, link.machine);
     let patience_ms = if seat.stage.is_quiet() { CALM_PATIENCE_MS } else { PATIENCE_MS };
     let reply = link.ask_within(line, patience_ms).await;

@@ -104,7 +104,7 @@ async fn load_edit(seat: &Seat, machine: usize) -> Checked {
 
 /// Checks that every member's effective users and users file match the shared users in the log. Returns the common `ACL
 /// LIST`.
-async fn compare(seat: &Seat, members: &[usize]) -> Result<Vec<String>, Violation> {
+async fn compare(seat: &Seat, members: &[usize]) -> Checked<Vec<String>> {
     let (world, mut first) = (&seat.stage.world, None);
     let setup = seat.stage.rights.begin(&seat.stage);
     world.advance()?;

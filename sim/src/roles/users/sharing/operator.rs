@@ -11,7 +11,7 @@ use crate::lane::everything::fleet::Standing;
 use crate::oracle::rights::Ending;
 use crate::oracle::sharing::{AUXILIARY, View, stored};
 use crate::roles::Seat;
-use crate::violation::{Checked, Violation};
+use crate::violation::Checked;
 use crate::workload::stage::{now_ms, sleep_ms};
 
 /// The delay before `ACL SHARE` is retried.
@@ -46,7 +46,7 @@ pub(super) fn begin(seat: &Seat) {
 }
 
 /// Gives some nodes of an upgraded database a user of their own, and shares the users of one node.
-pub(super) async fn upgrade(seat: &Seat, draw: &mut Prng) -> Result<Option<Upgrade>, Violation> {
+pub(super) async fn upgrade(seat: &Seat, draw: &mut Prng) -> Checked<Option<Upgrade>> {
     if seat.spec().settings.is_new_database {
         return Ok(None);
     }
@@ -69,7 +69,7 @@ pub(super) async fn upgrade(seat: &Seat, draw: &mut Prng) -> Result<Option<Upgra
 /// Retries `ACL SHARE` until it is acknowledged, then initialises the model with `view`. Returns false if it gave up.
 ///
 /// All attempts go to one node, because a delayed attempt on another node could replace the users again.
-async fn share(seat: &Seat, machine: usize, era: usize, view: &View) -> Result<bool, Violation> {
+async fn share(seat: &Seat, machine: usize, era: usize, view: &View) -> Checked<bool> {
     let until_ms = seat.spec().settings.faults_ms.max(now_ms()) + PATIENCE_MS;
     let own = seat.fleet().machine(machine);
     let (disk, is_same) = (own.disk_changes.get(), || seat.stage.era() == era);

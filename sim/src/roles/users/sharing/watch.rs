@@ -59,7 +59,7 @@ pub(super) async fn follow(seat: &Seat, machine: usize) -> Checked {
 }
 
 /// Fetches and checks a machine's `ACL LIST`. Returns the list, or `None` if the machine did not reply.
-pub(super) async fn look(seat: &Seat, machine: usize) -> Result<Option<Vec<String>>, Violation> {
+pub(super) async fn look(seat: &Seat, machine: usize) -> Checked<Option<Vec<String>>> {
     let (own, server) = (seat.fleet().machine(machine), via(seat, machine));
     let Some(mut link) = seat.dial(machine).await else { return Ok(None) };
     let (healthy_ms, sent_ms, was_serving) = (healthy_since_ms(seat), now_ms(), own.is_serving());
@@ -82,12 +82,10 @@ pub(super) async fn look(seat: &Seat, machine: usize) -> Result<Option<Vec<Strin
     let is_closed = matches!(replies.first(), Some(Value::Error { code: ErrorCode::NoAuth, .. }));
     let access = seat.stage.rights.first_access();
     let closes_later = access == Anonymous::Unlimited && seat.stage.login.is_some();
-    require(
-        closes_later || is_closed == (access == Anonymous::Refused),
-        "sharing",
-        "access",
-        || format!("{} replies {replies:?} to a client without a login", own.name),
-    )?;
+    let matches_access = closes_later || is_closed == (access == Anonymous::Refused);
+    require(matches_access, "sharing", "access", || {
+        format!("{} replies {replies:?} to a client without a login", own.name)
+    })?;
     let Some(Value::Array(lines)) = replies.last() else {
         return Err(Violation::new(
             "sharing",

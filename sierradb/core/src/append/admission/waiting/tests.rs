@@ -2,7 +2,7 @@ use std::cell::Cell;
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use sierradb_protocol::{ExpectedVersion, Selector, StreamId};
+use sierradb_protocol::Selector;
 use uuid::Uuid;
 
 use super::*;
@@ -11,8 +11,9 @@ use crate::append::health::Health;
 use crate::append::overlay::{Head, StreamName};
 use crate::append::planner::conditions::{SearchNeed, Searched};
 use crate::append::planner::{PlanStart, Planner};
-use crate::base::transaction::{NewEvent, Transaction};
+use crate::base::transaction::Transaction;
 use crate::index::lookup::FoundStream;
+use crate::segment::testing::new_event;
 
 /// A fake committed state with `last` sealed segments. Looking up an event id needs a disk read if the id is at most
 /// `100 * last`.
@@ -67,15 +68,7 @@ fn admission(in_flight: usize) -> Admission {
 
 /// Submits an append of event `id`, with a start time of `id` milliseconds.
 fn submit(admission: &mut Admission, view: &Sealed, id: u128, partition: u16) -> PendingAppend {
-    let event = NewEvent {
-        event_id: Uuid::from_u128(id),
-        stream_id: StreamId::new("s").unwrap(),
-        stream_version: ExpectedVersion::Any,
-        event_name: "Happened".into(),
-        timestamp: 1,
-        payload: vec![],
-        metadata: vec![],
-    };
+    let event = new_event(id, "s", vec![]);
     let key = Uuid::from_u128(partition.into());
     let transaction = Transaction::new(key, key, vec![event]).unwrap();
     let begun = Mono(u64::try_from(id).unwrap() * 1_000_000);

@@ -1,8 +1,5 @@
-use std::collections::BTreeMap;
-
 use proptest::prelude::*;
 use sierradb_io::Prng;
-use sierradb_protocol::id::default_partition_key;
 
 use super::*;
 

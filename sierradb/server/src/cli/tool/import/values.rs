@@ -25,6 +25,7 @@ pub(super) struct Values {
 }
 
 /// An object whose end was not seen yet.
+#[derive(Default)]
 struct Open {
     line: u64,
     scanned: usize,
@@ -126,14 +127,7 @@ impl Values {
             passed += 1;
         };
         drop(self.text.split_to(passed));
-        let open = |line| Open {
-            line,
-            scanned: 0,
-            depth: 0,
-            is_in_text: false,
-            is_escaped: false,
-            next_try: 0,
-        };
+        let open = |line| Open { line, ..Open::default() };
         Ok(line.map(open))
     }
 

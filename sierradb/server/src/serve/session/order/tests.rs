@@ -1,7 +1,5 @@
 use std::task::Waker;
 
-use sierradb_io::Mono;
-use sierradb_net::Dialect;
 use tokio::sync::oneshot;
 
 use super::*;

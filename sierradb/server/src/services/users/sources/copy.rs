@@ -142,8 +142,5 @@ fn has_own_users(found: &Document, known: &Document, stored: &Document) -> bool 
 
 /// Ranks how strictly the `default` user limits anonymous clients: 0 for full access, 1 for limited access, 2 for none.
 fn strictness(default: &User) -> u8 {
-    match default.is_open() {
-        true => u8::from(!default.is_unlimited()),
-        false => 2,
-    }
+    if default.is_open() { u8::from(!default.is_unlimited()) } else { 2 }
 }

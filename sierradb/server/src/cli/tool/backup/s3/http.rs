@@ -2,7 +2,7 @@
 
 use std::fmt::{self, Display};
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use http_body_util::{BodyExt, Limited};
@@ -19,6 +19,7 @@ use sierradb_io::{Fut, Io, ObjectError, TaskName};
 use sierradb_net::{TlsConnector, TlsFiles};
 
 use super::errors::{OTHER_BUCKET, WEB_PAGE, element, summarize};
+use crate::base::mutex::lock;
 
 /// An attempt fails if the server is silent for this long.
 const STALL_TIMEOUT: Duration = Duration::from_secs(20);
@@ -64,10 +65,6 @@ impl Http {
         Self { io: io.clone(), ca_bundle, hosted_bucket, idle: Arc::default() }
     }
 
-    fn idle(&self) -> MutexGuard<'_, Vec<Idle>> {
-        self.idle.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(super) async fn send(&self, mut request: HttpRequest) -> Result<HttpResponse, HttpError> {
         let (uri, len) = (request.uri().clone(), request.body().content_length() as u64);
         let authority = uri.authority().map_or("", |it| it.as_str());
@@ -109,7 +106,7 @@ impl Http {
             }
             bytes = summary.into();
         }
-        self.idle().push((uri, sender));
+        lock(&self.idle).push((uri, sender));
         Ok(HttpResponse::from_parts(head, bytes.into()))
     }
 
@@ -137,7 +134,7 @@ impl Http {
     async fn connection(&self, uri: &Uri) -> Result<SendRequest<HttpRequestBody>, HttpError> {
         let is_same =
             |it: &mut Idle| (it.0.scheme(), it.0.authority()) == (uri.scheme(), uri.authority());
-        let idle = self.idle().extract_if(.., is_same).next();
+        let idle = lock(&self.idle).extract_if(.., is_same).next();
         if let Some((_, mut sender)) = idle
             && sender.ready().await.is_ok()
         {
