@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use sierradb_io::sim::run;
-use sierradb_server::codecs::check_rules;
+use sierradb_server::fuzzing::check_rules;
 
 /// Interprets the input as the arguments of `ACL SETUSER`.
 ///

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use sierradb::codecs::check_catalog;
+use sierradb::fuzzing::check_catalog;
 use sierradb_io::sim::run;
 
 /// Decodes the input as a backup catalog, both unchanged and with a valid checksum line added.

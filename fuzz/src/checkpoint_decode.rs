@@ -1,6 +1,6 @@
 //! Fuzzes the decoding of checkpoint files into indexes of unsealed segments.
 
-use sierradb::codecs::{RecalledEvents, recall_checkpoint};
+use sierradb::fuzzing::{RecalledEvents, recall_checkpoint};
 
 /// Loads the input as a checkpoint file, and again as the deltas of a checkpoint with valid checksums.
 ///

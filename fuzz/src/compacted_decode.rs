@@ -6,5 +6,5 @@
 ///
 /// Panics if a decoded value is out of bounds or changes in a round trip.
 pub fn compacted_decode(bytes: &[u8]) {
-    sierradb::codecs::check_compacted(bytes);
+    sierradb::fuzzing::check_compacted(bytes);
 }

@@ -7,6 +7,6 @@
 ///
 /// Panics if a codec panics, or if input without the frame magic is accepted as a frame.
 pub fn frame_decode(bytes: &[u8]) {
-    let (_, frames) = sierradb::codecs::decode_anything(bytes);
+    let (_, frames) = sierradb::fuzzing::decode_anything(bytes);
     assert!(frames == 0 || bytes.starts_with(b"SFR1"), "{frames} events out of nothing");
 }

@@ -7,5 +7,5 @@
 /// Panics if a checksum becomes invalid, the two orders give different results, redacted content remains, or an
 /// unredacted event changes.
 pub fn frame_redact(bytes: &[u8]) {
-    sierradb::codecs::check_redaction(bytes);
+    sierradb::fuzzing::check_redaction(bytes);
 }

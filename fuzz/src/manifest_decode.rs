@@ -1,6 +1,6 @@
 //! Fuzzes the decoding of manifests.
 
-use sierradb::codecs::decode_manifest;
+use sierradb::fuzzing::decode_manifest;
 
 /// Decodes the input as a manifest, both unchanged and with a valid checksum line added.
 ///

@@ -8,5 +8,5 @@
 ///
 /// Panics if a decoded value changes in a round trip, or causes a panic when it is used.
 pub fn removal_decode(bytes: &[u8]) {
-    sierradb::codecs::check_removal_formats(bytes);
+    sierradb::fuzzing::check_removal_formats(bytes);
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use sierradb::codecs::{
+use sierradb::fuzzing::{
     IndexAnswers, IndexQuestions, ask_index, ask_run, ask_secondary, seal_index,
 };
 use sierradb_io::sim::{SimConfig, Yields, run_with};

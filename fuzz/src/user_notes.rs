@@ -5,7 +5,7 @@
 use std::path::Path;
 
 use sierradb_io::sim::run;
-use sierradb_server::codecs::check_user_notes;
+use sierradb_server::fuzzing::check_user_notes;
 
 /// The maximum number of internal log records (notes) parsed from one fuzz input.
 const MAX_NOTES: usize = 16;

@@ -6,7 +6,7 @@
 use std::path::Path;
 
 use sierradb_io::sim::run;
-use sierradb_server::codecs::{UsersInput, check_users_file};
+use sierradb_server::fuzzing::{UsersInput, check_users_file};
 
 /// Loads the users that the input defines, and applies the ACL change that the input contains.
 ///

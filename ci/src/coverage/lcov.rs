@@ -18,15 +18,6 @@ const EXCLUDED: &[&str] = &[
     // TLS code, which the simulator does not run.
     "sierradb/server/src/base/config/tls.rs",
     "sierradb/server/src/serve/conn/tls.rs",
-    // Entry points for the fuzzer.
-    "sierradb/cluster/src/codecs",
-    "sierradb/cluster/src/codecs.rs",
-    "sierradb/core/src/backup/fuzz.rs",
-    "sierradb/core/src/codecs",
-    "sierradb/core/src/codecs.rs",
-    "sierradb/server/src/codecs.rs",
-    "sierradb/server/src/services/users/fuzz.rs",
-    "sierradb/server/src/services/users/sources/fuzz.rs",
 ];
 
 /// Maps the line number of each executable line in a file to whether the line was executed.
@@ -56,10 +47,11 @@ fn parse_line(line: &str) -> Option<(usize, bool)> {
     Some((fields.next()?.parse().ok()?, fields.next()? != "0"))
 }
 
-/// Returns whether `path` is product code that the simulator can run, and not one of its own checks.
+/// Returns whether `path` is product code that the simulator can run, and not one of its checks or a fuzz entry point.
 pub(crate) fn is_measured(path: &Path) -> bool {
     let is_in = |list: &[&str]| list.iter().any(|entry| path.starts_with(entry));
-    is_in(&MEASURED) && !is_in(EXCLUDED) && !path.ends_with("recompute.rs")
+    let is_for_tests = path.with_extension("").iter().any(|it| it == "fuzzing" || it == "recompute");
+    is_in(&MEASURED) && !is_in(EXCLUDED) && !is_for_tests
 }
 
 /// Returns the first and last line number of each uncovered range. Lines without code do not split a range.
@@ -89,6 +81,7 @@ mod tests {
     fn coverage_exclusions_match_whole_path_components() {
         assert!(!is_measured(Path::new("sierradb/server/src/cli/tool/ping.rs")));
         assert!(!is_measured(Path::new("sierradb/server/src/serve/conn/tls.rs")));
+        assert!(!is_measured(Path::new("sierradb/core/src/fuzzing/run.rs")));
         assert!(is_measured(Path::new("sierradb/server/src/base/clients.rs")));
         assert!(is_measured(Path::new("sierradb/server/src/serve/conn/task.rs")));
     }

@@ -11,6 +11,8 @@ mod absent;
 mod explain;
 mod files;
 #[cfg(feature = "tls")]
+mod fuzzing;
+#[cfg(feature = "tls")]
 mod handshake;
 #[cfg(feature = "tls")]
 mod identity;
@@ -20,8 +22,6 @@ mod pem;
 mod stream;
 #[cfg(feature = "tls")]
 mod trust;
-#[cfg(feature = "tls")]
-mod untrusted;
 #[cfg(feature = "tls")]
 mod usage;
 mod validity;
@@ -34,5 +34,5 @@ pub use files::{Pems, TlsError, TlsFiles};
 #[cfg(feature = "tls")]
 pub use handshake::{TlsAcceptor, TlsConnector};
 #[cfg(feature = "tls")]
-pub use untrusted::parse_certificates;
+pub use fuzzing::parse_certificates;
 pub use validity::Validity;

@@ -36,5 +36,5 @@ mod visit;
 pub use console::{Console, ConsoleOptions, Socket};
 pub use error::StartError;
 pub use limits::MAX_CONNECTIONS;
-pub use payload::fuzz::check_payload;
+pub use payload::fuzzing::check_payload;
 pub use sierradb_client::{Dial, Transport};

@@ -1,7 +1,7 @@
 //! Benchmarks frames with one 256-byte event: encoding, decoding as events, and decoding as index keys.
 
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
-use sierradb::codecs::{FrameRow, scan_events, scan_keys};
+use sierradb::fuzzing::{FrameRow, scan_events, scan_keys};
 
 const EVENTS: u64 = 100;
 const PAYLOAD: [u8; 256] = [0x5a; 256];

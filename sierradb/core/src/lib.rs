@@ -34,12 +34,12 @@ mod base;
 mod bucket;
 mod cache;
 mod checkpoint;
-#[doc(hidden)]
-pub mod codecs;
 mod directory;
 #[doc(hidden)]
 pub mod export;
 mod follow;
+#[doc(hidden)]
+pub mod fuzzing;
 mod index;
 mod maintain;
 mod read;
@@ -83,6 +83,8 @@ pub use base::{id, limits};
 pub use follow::Follower;
 #[doc(hidden)]
 pub use follow::{Source, Sources, Subject, Turn};
+#[doc(hidden)]
+pub use fuzzing as codecs; // its name in 0.7.0
 #[doc(hidden)]
 pub use read::cached::Immediate;
 pub use sierradb_protocol::{

@@ -8,9 +8,9 @@
 
 mod base;
 mod cli;
-#[doc(hidden)]
-pub mod codecs;
 mod data;
+#[doc(hidden)]
+pub mod fuzzing;
 mod observe;
 mod read;
 mod run;

@@ -2,6 +2,6 @@
 //! that text and JSON out.
 
 mod binary;
-pub(crate) mod fuzz;
+pub(crate) mod fuzzing;
 mod indent;
 pub(crate) mod show;

@@ -41,7 +41,7 @@ mod erasure;
 mod error;
 mod files;
 mod fork;
-pub(crate) mod fuzz;
+pub(crate) mod fuzzing;
 mod mirror;
 mod objects;
 mod origin;

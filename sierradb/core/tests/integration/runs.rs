@@ -288,7 +288,7 @@ fn index_lookup_distinguishes_streams_whose_hashes_collide() {
                 if entries[16] == 1 { (0, vec![0]) } else { (1, vec![1, 2, 3]) };
             entries.copy_within(..8, 32);
             entries.rotate_left(if seed % 2 == 0 { 0 } else { 32 });
-            sierradb::codecs::seal_index(&mut index);
+            sierradb::fuzzing::seal_index(&mut index);
             assert!(host.overwrite(path, 0, &index));
             let (_, db) = open(&host).await;
             assert_eq!(sequences(&db, number, Direction::Forward).await, expected);

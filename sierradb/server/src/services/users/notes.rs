@@ -24,7 +24,7 @@ use crate::base::knobs::USERS_CHANGES_PER_REPLACEMENT;
 use crate::base::limits::USERS_NOTE_MAX_BYTES;
 use crate::data::store::Store;
 
-pub(super) mod fuzz;
+pub(super) mod fuzzing;
 
 const STREAM: (u16, NoteStream) = (0, NoteStream::Users);
 const PART: &str = "part";

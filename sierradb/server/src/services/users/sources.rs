@@ -23,7 +23,7 @@ use crate::base::users_error::UsersError;
 use crate::data::marker;
 
 mod copy;
-pub(super) mod fuzz;
+pub(super) mod fuzzing;
 
 /// The name of the users file in the data directory, used unless `auth.users_file` is set.
 const FILE_NAME: &str = "users.acl";

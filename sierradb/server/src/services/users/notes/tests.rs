@@ -1,7 +1,7 @@
 use sierradb_io::Prng;
 use sierradb_io::sim::run;
 
-use super::fuzz::{open, users};
+use super::fuzzing::{open, users};
 use super::*;
 
 fn line(name: &str, patterns: u64) -> (String, String) {

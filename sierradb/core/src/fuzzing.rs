@@ -14,7 +14,7 @@ mod secondary;
 use bytes::Bytes;
 use uuid::Uuid;
 
-pub use crate::backup::fuzz::check_catalog;
+pub use crate::backup::fuzzing::check_catalog;
 pub use checkpoint::{RecalledEvents, recall_checkpoint};
 pub use compacted::{check_compacted, sample_compacted};
 pub use index_file::{IndexAnswers, IndexQuestions, ask_index, seal_index};

@@ -9,7 +9,7 @@ use super::{Change, Edit, FILE_NAME, Sources};
 use crate::base::config::DEFAULT_USER;
 use crate::services::users::document::Document;
 use crate::services::users::file;
-use crate::services::users::fuzz::{describe, may_hash_slowly};
+use crate::services::users::fuzzing::{describe, may_hash_slowly};
 
 /// A fuzz input: a server's initial users, and one ACL change to apply.
 #[derive(Debug, Clone, Copy)]
