@@ -5,8 +5,8 @@ use crate::error::Failure;
 use crate::shell;
 use std::path::Path;
 
-/// Features of package `sierradb-io` that only simulators may have.
-const SIMULATED: [&str; 2] = ["sim", "mutants"];
+/// Features of our packages that the simulator has and the server must not have.
+const SIMULATED: [&str; 4] = ["sim", "mutants", "fuzzing", "recompute"];
 
 /// Checks with `cargo tree` that building the server, with or without `--package`, enables no simulator features. This
 /// takes a second, whereas [`run`] builds and inspects the binaries. As a positive control, the features must be
@@ -22,8 +22,8 @@ pub(crate) fn check_features(root: &Path) -> Result<(), Failure> {
 fn expect_features(root: &Path, way: &[&str], expected: &[&str]) -> Result<(), Failure> {
     let tree = ["tree", "--edges", "no-dev", "--prefix", "none", "--format", "{lib} {f}"];
     let tree = shell::output(root, "cargo", &[&tree, way].concat())?;
-    let of_io = tree.lines().filter_map(|line| line.strip_prefix("sierradb_io "));
-    let found: Vec<&str> = of_io.flat_map(|features| features.split([',', ' '])).collect();
+    let ours = tree.lines().filter(|line| line.starts_with("sierradb"));
+    let found: Vec<&str> = ours.flat_map(|line| line.split([',', ' '])).collect();
     let is_right = |name: &&str| found.contains(name) == expected.contains(name);
     match SIMULATED.iter().find(|name| !is_right(name)) {
         Some(feature) => Err(Failure::Features { way: way.join(" "), feature }),

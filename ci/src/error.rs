@@ -101,7 +101,7 @@ pub(crate) enum Failure {
     Floors { low: usize },
     /// A simulator-only feature is enabled for the server, or disabled for the simulator.
     #[error(
-        "`cargo tree {way}`: feature `{feature}` of sierradb-io is on for the product, or off for the simulator"
+        "`cargo tree {way}`: feature `{feature}` is on for the product, or off for the simulator"
     )]
     Features { way: String, feature: &'static str },
     /// The server binary contains simulator code, or the simulator binary lacks it.

@@ -142,7 +142,7 @@ impl Io {
 
     /// Runs `check` if a simulation asks for it, and never in production. The check recomputes a cached or
     /// incrementally maintained value, and panics if the two differ. It must change nothing, so that the run stays the
-    /// same. Checks belong in files named `recompute.rs`.
+    /// same. Checks belong in files named `recompute.rs`, behind their crate's feature `recompute`.
     #[inline]
     pub fn recompute(&self, check: impl FnOnce(&dyn Probe)) {
         if let Some(probe) = self.probe.as_deref().filter(|it| it.recomputes()) {

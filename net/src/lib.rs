@@ -34,7 +34,6 @@ pub use listener::{Acceptor, Client, ClientCounts, ClientPlace};
 pub use outgoing::{Outgoing, PushClosed, PushSender, Replies};
 pub use peeked::peek;
 pub use resp::{Access, Decoder, Dialect, Encoder, ProtocolError};
-#[cfg(feature = "tls")]
-#[doc(hidden)]
+#[cfg(feature = "fuzzing")]
 pub use tls::parse_certificates;
 pub use tls::{Pems, TlsAcceptor, TlsConnector, TlsError, TlsFiles, Validity};

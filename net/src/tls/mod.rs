@@ -10,7 +10,7 @@ mod absent;
 #[cfg(feature = "tls")]
 mod explain;
 mod files;
-#[cfg(feature = "tls")]
+#[cfg(feature = "fuzzing")]
 mod fuzzing;
 #[cfg(feature = "tls")]
 mod handshake;
@@ -33,6 +33,6 @@ pub use absent::{TlsAcceptor, TlsConnector};
 pub use files::{Pems, TlsError, TlsFiles};
 #[cfg(feature = "tls")]
 pub use handshake::{TlsAcceptor, TlsConnector};
-#[cfg(feature = "tls")]
+#[cfg(feature = "fuzzing")]
 pub use fuzzing::parse_certificates;
 pub use validity::Validity;

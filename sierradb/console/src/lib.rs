@@ -36,5 +36,6 @@ mod visit;
 pub use console::{Console, ConsoleOptions, Socket};
 pub use error::StartError;
 pub use limits::MAX_CONNECTIONS;
+#[cfg(feature = "fuzzing")]
 pub use payload::fuzzing::check_payload;
 pub use sierradb_client::{Dial, Transport};

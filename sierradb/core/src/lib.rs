@@ -38,6 +38,7 @@ mod directory;
 #[doc(hidden)]
 pub mod export;
 mod follow;
+#[cfg(feature = "fuzzing")]
 #[doc(hidden)]
 pub mod fuzzing;
 mod index;
@@ -83,6 +84,7 @@ pub use base::{id, limits};
 pub use follow::Follower;
 #[doc(hidden)]
 pub use follow::{Source, Sources, Subject, Turn};
+#[cfg(feature = "fuzzing")]
 #[doc(hidden)]
 pub use fuzzing as codecs; // its name in 0.7.0
 #[doc(hidden)]

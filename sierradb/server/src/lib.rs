@@ -9,7 +9,7 @@
 mod base;
 mod cli;
 mod data;
-#[doc(hidden)]
+#[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
 mod observe;
 mod read;

@@ -9,7 +9,6 @@ use crate::limits::PREVIEW_CHARS;
 /// # Panics
 /// Panics if the guessed format fails to render, the bytes inject HTML, or indenting JSON changes anything except
 /// whitespace between tokens.
-#[doc(hidden)]
 pub fn check_payload(bytes: &[u8]) {
     assert!(Decoding::guess(bytes).render(bytes).is_some());
     assert!(preview(bytes).chars().count() <= PREVIEW_CHARS + 1);

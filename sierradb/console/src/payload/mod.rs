@@ -2,6 +2,7 @@
 //! that text and JSON out.
 
 mod binary;
+#[cfg(feature = "fuzzing")]
 pub(crate) mod fuzzing;
 mod indent;
 pub(crate) mod show;

@@ -25,6 +25,7 @@ pub(crate) mod idempotency;
 pub(crate) mod overlay;
 pub(crate) mod planned;
 pub(crate) mod planner;
+#[cfg(feature = "recompute")]
 mod recompute;
 pub(crate) mod salts;
 #[cfg(test)]

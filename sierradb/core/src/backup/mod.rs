@@ -41,6 +41,7 @@ mod erasure;
 mod error;
 mod files;
 mod fork;
+#[cfg(feature = "fuzzing")]
 pub(crate) mod fuzzing;
 mod mirror;
 mod objects;

@@ -26,6 +26,7 @@ pub(crate) mod index_entries;
 pub(crate) mod log_writer;
 pub(crate) mod open_buckets;
 mod partition_search;
+#[cfg(feature = "recompute")]
 mod recompute;
 mod removals;
 pub(crate) mod running;

@@ -307,10 +307,12 @@ impl Bucket {
 
     /// Performs the disk reads of waiting appends, and times appends out even while a read hangs. Runs until `stop`.
     pub(crate) async fn serve_waiting(self: Arc<Self>, stop: Shutdown) {
+        #[cfg(feature = "recompute")]
         self.io.recompute(|probe| self.recompute(probe, site!("recompute.opened")));
         let expire = async {
             loop {
                 self.io.sleep(EXPIRY_INTERVAL).await;
+                #[cfg(feature = "recompute")]
                 self.io.recompute(|probe| self.recompute(probe, site!("recompute.running")));
                 let (now, now_ns) = (self.io.clock().now(), self.io.clock().wall_ns());
                 self.with_admission(|admission, view, answers| {
@@ -480,6 +482,7 @@ impl Bucket {
 
     /// Stops accepting appends. The writer finishes those in flight.
     pub(crate) fn close(&self) {
+        #[cfg(feature = "recompute")]
         self.io.recompute(|probe| self.recompute(probe, site!("recompute.closing")));
         self.with_admission(|admission, _, answers| {
             admission.close(answers);

@@ -25,6 +25,7 @@ mod clock;
 mod decoded;
 pub(crate) mod fetch;
 pub(crate) mod opened;
+#[cfg(feature = "recompute")]
 mod recompute;
 pub(crate) mod streams;
 #[cfg(test)]

@@ -6,7 +6,6 @@ use std::sync::atomic::Ordering;
 use sierradb_io::{Mono, site};
 
 use super::indexes::{Indexes, report};
-use super::recompute;
 use super::retries::Retries;
 use crate::bucket::running::Bucket;
 use crate::index::file::page::Keys;
@@ -88,7 +87,8 @@ async fn fit(bucket: &Bucket, max_bytes: u64, retries: &mut Retries, now: Mono) 
             dropped.iter().for_each(|(index, keys)| sealed.set_filter(index, *keys, None));
         });
     }
-    bucket.io.recompute(|_| recompute::sources(&segment_set.read().sealed, max_bytes));
+    #[cfg(feature = "recompute")]
+    bucket.io.recompute(|_| super::recompute::sources(&segment_set.read().sealed, max_bytes));
     missing.retain(|(index, _)| retries.may_try(bucket.id, index.span(), now));
     for batch in missing.chunks(BATCH_FILTERS) {
         let mut read = Vec::new();

@@ -29,6 +29,7 @@ mod indexes;
 mod live_secondary;
 mod merge;
 mod notes;
+#[cfg(feature = "recompute")]
 mod recompute;
 mod redaction;
 mod retries;

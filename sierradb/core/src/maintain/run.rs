@@ -96,6 +96,7 @@ impl Maintenance {
     pub(crate) async fn run(mut self, stop: Shutdown) {
         loop {
             self.look_at_buckets();
+            #[cfg(feature = "recompute")]
             self.io.recompute(|_| self.cache.recompute());
             self.mend_all().await;
             let now = self.io.clock().now();

@@ -106,6 +106,7 @@ impl Shared {
                 state.marks.push(Mark { index, segment, offset });
             }
         }
+        #[cfg(feature = "recompute")]
         self.bucket.io.recompute(|_| runs.iter().for_each(|run| state.recompute(run)));
     }
 

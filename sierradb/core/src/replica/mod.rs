@@ -27,6 +27,7 @@ mod fetch;
 mod fingerprint;
 pub(crate) mod log;
 mod members;
+#[cfg(feature = "recompute")]
 mod recompute;
 mod repair;
 mod space;

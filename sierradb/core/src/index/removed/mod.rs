@@ -11,6 +11,7 @@
 
 pub(crate) mod file;
 pub(crate) mod frames;
+#[cfg(feature = "recompute")]
 mod recompute;
 mod sets;
 mod shared;

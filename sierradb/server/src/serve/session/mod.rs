@@ -12,6 +12,7 @@
 mod journal;
 pub(crate) mod multi;
 pub(crate) mod order;
+#[cfg(feature = "recompute")]
 mod recompute;
 mod reply;
 pub(crate) mod state;

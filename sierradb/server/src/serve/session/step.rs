@@ -400,6 +400,7 @@ impl Session {
 
     /// Starts a request that does not conflict with those in flight.
     fn start(&mut self, command: AnyCommand, target: Target, now: Mono) {
+        #[cfg(feature = "recompute")]
         self.shared.io.recompute(|_| {
             self.state.recompute(&self.shared, &command);
             self.order.recompute();

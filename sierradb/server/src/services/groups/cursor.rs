@@ -4,6 +4,7 @@
 //! of the lane, but skips the events of parked streams. Each parked stream has its own track, which delivers those
 //! skipped events after `EGROUP RETRY`, until it has caught up with the main track. `turns` chooses among the tracks.
 
+#[cfg(feature = "recompute")]
 mod recompute;
 #[cfg(test)]
 mod tests;

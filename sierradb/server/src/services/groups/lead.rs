@@ -253,6 +253,7 @@ impl Lead {
             group_state.lease_ms = group.settings().lease_ms;
         }
         group_state.refresh(now, group.create.lease_ms);
+        #[cfg(feature = "recompute")]
         service.io.recompute(|_| {
             group_state.cursors.iter().for_each(|it| it.recompute(now, group_state.lease_ms))
         });
@@ -302,6 +303,7 @@ impl Lead {
         let mut save = {
             let progress = &mut self.state().progress;
             if !progress.has_unsaved() {
+                #[cfg(feature = "recompute")]
                 io.recompute(|probe| {
                     progress.recompute(probe, self.bucket_id, site!("recompute.groups_idle"))
                 });
@@ -310,6 +312,7 @@ impl Lead {
             let save = progress.begin_save(limit, spare_items);
             save.map_err(|error| errors::internal(&error.to_string()))?
         };
+        #[cfg(feature = "recompute")]
         io.recompute(|_| save.recompute());
         let mut len = 0;
         for payload in std::mem::take(&mut save.payloads) {
@@ -321,6 +324,7 @@ impl Lead {
             len = appended.events.last().map_or(len, |it| it.stream_version + 1);
         }
         self.state().progress.end_save(&save, len);
+        #[cfg(feature = "recompute")]
         io.recompute(|probe| {
             self.state().progress.recompute(probe, self.bucket_id, site!("recompute.groups_saved"))
         });

@@ -7,6 +7,7 @@
 //! A large save is split into several notes. Newly parked streams are written first, then positions, and unparked
 //! streams last. So a crash in the middle of a save can cause events to be redelivered, but never skipped.
 
+#[cfg(feature = "recompute")]
 mod recompute;
 mod split;
 #[cfg(test)]

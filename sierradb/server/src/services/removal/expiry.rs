@@ -12,6 +12,7 @@
 //! An unreadable event is skipped but not trimmed, because it may belong to a stream that must be kept. It is trimmed
 //! only when the stream version of a later event proves that it has expired. Each pass tries to read it again.
 
+#[cfg(feature = "recompute")]
 mod recompute;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -206,6 +206,7 @@ impl<'a> Leader<'a> {
             *state = TurnState { leadership: Some(self.leadership), ..TurnState::default() };
         }
         let status = self.database().removal_status(self.bucket_id).await?;
+        #[cfg(feature = "recompute")]
         self.service.io.recompute(|probe| state.cursors.recompute(probe, self, status.notes));
         Ok(Turn { leader: self, state, status })
     }

@@ -17,6 +17,7 @@ pub(crate) mod denials;
 mod document;
 mod file;
 pub(crate) mod follow;
+#[cfg(any(test, feature = "fuzzing"))]
 mod fuzzing;
 mod hasher;
 pub(crate) mod logins;
@@ -30,10 +31,9 @@ mod stamp;
 mod user;
 
 pub(crate) use apply::{UserService, apply_change, reload_users, share_users};
-pub use fuzzing::check_rules;
-pub use notes::fuzzing::check_user_notes;
 pub(crate) use notes::requires_login;
 pub(crate) use registry::Users;
-pub use sources::fuzzing::{UsersInput, check_users_file};
 pub(crate) use sources::{Change, Edit};
 pub(crate) use user::{Access, User, find_category};
+#[cfg(any(test, feature = "fuzzing"))]
+pub use {fuzzing::check_rules, notes::fuzzing::check_user_notes, sources::fuzzing::{UsersInput, check_users_file}};

@@ -24,6 +24,7 @@ use crate::base::knobs::USERS_CHANGES_PER_REPLACEMENT;
 use crate::base::limits::USERS_NOTE_MAX_BYTES;
 use crate::data::store::Store;
 
+#[cfg(any(test, feature = "fuzzing"))]
 pub(super) mod fuzzing;
 
 const STREAM: (u16, NoteStream) = (0, NoteStream::Users);

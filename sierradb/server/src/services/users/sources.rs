@@ -23,6 +23,7 @@ use crate::base::users_error::UsersError;
 use crate::data::marker;
 
 mod copy;
+#[cfg(any(test, feature = "fuzzing"))]
 pub(super) mod fuzzing;
 
 /// The name of the users file in the data directory, used unless `auth.users_file` is set.
