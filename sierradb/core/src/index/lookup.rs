@@ -491,7 +491,7 @@ impl SegmentSet {
             }
         }
         let header = self.bytes(file, offset, FRAME_HEADER_LEN).await?;
-        let header = self.bugs.frame.decode_header(&header);
+        let header = frame::decode_header_with(&header, self.bugs.frame);
         let header = header.map_err(|error| self.frame_error(file, offset, &error))?;
         let cached = || is_large(&header).then(|| file.data.opened(offset, &header)).flatten();
         if let Some(opened) = cached() {
@@ -540,14 +540,14 @@ impl SegmentSet {
 
     /// Decodes the frame at the start of `bytes`. A large frame is also indexed and cached.
     fn decode(&self, file: &DataFile, bytes: Bytes, offset: u64) -> Result<ReadFrame, FrameError> {
-        let header = self.bugs.frame.decode_header(&bytes)?;
+        let header = frame::decode_header_with(&bytes, self.bugs.frame)?;
         if !is_large(&header) {
-            return self.bugs.frame.decode_body(header, bytes, offset).map(ReadFrame::Plain);
+            return frame::decode_body_with(header, bytes, offset, self.bugs.frame).map(ReadFrame::Plain);
         }
         if let Some(opened) = file.data.opened(offset, &header) {
             return Ok(ReadFrame::Opened(opened));
         }
-        let frame = self.bugs.frame.decode_body(header, bytes, offset)?;
+        let frame = frame::decode_body_with(header, bytes, offset, self.bugs.frame)?;
         // If the events cannot be parsed, return the plain frame. The caller gets the error when it reads them.
         let Ok(opened) = OpenedFrame::new(frame.clone(), self.hash_seed) else {
             return Ok(ReadFrame::Plain(frame));

@@ -21,13 +21,11 @@
 //!
 //! Invariant: no slice that a sector border cuts out of a written frame is all zero, unless its mask is 255.
 
-mod bugs;
-
 use std::borrow::Cow;
 
 use bytes::{Buf, BufMut, Bytes};
+use sierradb_io::{Io, MutantFlag, mutant_flag};
 
-pub(crate) use self::bugs::Bugs;
 use super::mask;
 
 /// The size of a frame header in bytes.
@@ -309,7 +307,8 @@ pub(crate) fn decode_header(bytes: &[u8]) -> Result<FrameHeader, FrameError> {
     decode_header_with(bytes, Bugs::default())
 }
 
-fn decode_header_with(bytes: &[u8], bugs: Bugs) -> Result<FrameHeader, FrameError> {
+/// Like [`decode_header`], for the readers in which the simulator can plant a bug.
+pub(crate) fn decode_header_with(bytes: &[u8], bugs: Bugs) -> Result<FrameHeader, FrameError> {
     let Some(header) = bytes.first_chunk::<FRAME_HEADER_LEN>() else {
         return Err(FrameError::short(FRAME_HEADER_LEN, bytes.len()));
     };
@@ -401,7 +400,7 @@ impl Frame {
 /// # Errors
 /// [`FrameError`]. [`FrameError::Short`] gives the needed length if `bytes` ends within the frame.
 pub(crate) fn decode(bytes: Bytes, offset: u64) -> Result<Frame, FrameError> {
-    Bugs::default().decode(bytes, offset)
+    decode_body(decode_header(&bytes)?, bytes, offset)
 }
 
 /// Decodes the frames in `bytes`, stopping at the first invalid one. Their offsets are relative to the start of
@@ -423,7 +422,8 @@ pub(crate) fn decode_body(
     decode_body_with(header, bytes, offset, Bugs::default())
 }
 
-fn decode_body_with(
+/// Like [`decode_body`], for the readers in which the simulator can plant a bug.
+pub(crate) fn decode_body_with(
     header: FrameHeader,
     mut bytes: Bytes,
     offset: u64,
@@ -443,7 +443,7 @@ fn decode_body_with(
 }
 
 /// Verifies the body checksum and the padding of the frame at the start of `bytes`, and returns the unmasked body.
-fn checked_body<'a>(
+pub(crate) fn checked_body<'a>(
     header: &FrameHeader,
     bytes: &'a [u8],
     bugs: Bugs,
@@ -472,6 +472,23 @@ fn unmasked<'a>(header: &FrameHeader, stored: &'a [u8]) -> Cow<'a, [u8]> {
             let mut plain = stored.to_vec();
             mask::apply(pattern, &mut plain);
             Cow::Owned(plain)
+        }
+    }
+}
+
+/// Deliberate bugs in the decoder. Without the feature `mutants`, this is zero-sized and all are off.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Bugs {
+    no_header_crc: MutantFlag,
+    no_body_crc: MutantFlag,
+}
+
+impl Bugs {
+    /// Returns the bugs that are enabled in `io`.
+    pub(crate) fn of(io: &Io) -> Self {
+        Self {
+            no_header_crc: mutant_flag!(io, no_header_crc),
+            no_body_crc: mutant_flag!(io, no_body_crc),
         }
     }
 }

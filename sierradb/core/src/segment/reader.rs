@@ -65,7 +65,7 @@ impl FrameReader {
     pub(crate) async fn next(&mut self) -> Result<Option<Frame>, ScanError> {
         let Some(header) = self.load().await? else { return Ok(None) };
         let offset = self.segment.end().end_offset;
-        let frame = self.bugs.decode_body(header, self.window.share(offset), offset);
+        let frame = frame::decode_body_with(header, self.window.share(offset), offset, self.bugs);
         let frame = frame.map_err(|cause| self.bad_in(header.frame_len(), cause.into()))?;
         self.segment.follow(&frame.header, offset).map_err(|cause| self.bad(cause.into()))?;
         Ok(Some(frame))
@@ -82,7 +82,7 @@ impl FrameReader {
             return Ok(None);
         }
         self.window.load(offset, FRAME_HEADER_LEN).await?;
-        let header = self.bugs.decode_header(self.window.loaded(offset));
+        let header = frame::decode_header_with(self.window.loaded(offset), self.bugs);
         let header = header.map_err(|cause| self.bad(cause.into()))?;
         let frame_len = header.frame_len();
         let left = self.window.len().saturating_sub(offset);
@@ -94,7 +94,7 @@ impl FrameReader {
         // If the frame was assembled from two reads and fails its checksum, read it again in one piece. A redaction may
         // have changed it between the reads.
         if self.window.is_joined(offset)
-            && self.bugs.body(&header, self.window.loaded(offset)).is_err()
+            && frame::checked_body(&header, self.window.loaded(offset), self.bugs).is_err()
         {
             self.window.forget();
             self.window.load(offset, want).await?;
@@ -128,11 +128,11 @@ impl FrameReader {
         if bytes.len() < FRAME_HEADER_LEN {
             return Ok(None);
         }
-        let header = self.bugs.decode_header(bytes).map_err(|cause| self.bad(cause.into()))?;
+        let header = frame::decode_header_with(bytes, self.bugs).map_err(|cause| self.bad(cause.into()))?;
         if usize::try_from(header.frame_len()).map_or(true, |len| bytes.len() < len) {
             return Ok(None);
         }
-        let body = self.bugs.body(&header, bytes);
+        let body = frame::checked_body(&header, bytes, self.bugs);
         let body = body.map_err(|cause| self.bad_in(header.frame_len(), cause.into()))?;
         if let Err(cause) = self.segment.follow(&header, offset) {
             return Err(self.bad(cause.into()));
