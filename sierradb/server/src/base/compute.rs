@@ -6,23 +6,23 @@ use sierradb_io::{Fut, Io, TaskName};
 use tokio::sync::oneshot;
 
 /// Runs the future `work` on another thread and returns its result. The future must yield regularly; see
-/// [`beside`](sierradb_io::Spawner::beside).
-pub(crate) async fn beside<T: Send + 'static>(
+/// [`offload`](sierradb_io::Spawner::offload).
+pub(crate) async fn offload<T: Send + 'static>(
     io: &Io,
     work: impl Future<Output = T> + Send + 'static,
 ) -> T {
     let (body, told) = telling(work);
-    io.spawner().beside(body).await;
+    io.spawner().offload(body).await;
     told.await.expect("the work has ended, so it has told")
 }
 
-/// Runs a long computation that does not yield, and returns its result; see [`apart`](sierradb_io::Spawner::apart).
-pub(crate) async fn apart<T: Send + 'static>(
+/// Runs a long computation that does not yield, and returns its result; see [`offload_blocking`](sierradb_io::Spawner::offload_blocking).
+pub(crate) async fn offload_blocking<T: Send + 'static>(
     io: &Io,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> T {
     let (body, told) = telling(async move { work() });
-    io.spawner().apart(body).await;
+    io.spawner().offload_blocking(body).await;
     told.await.expect("the work has ended, so it has told")
 }
 

@@ -8,7 +8,7 @@ use sierradb_net::Dialect;
 use sierradb_protocol::command::EBackup;
 use sierradb_protocol::{Refusal, Sink, Value};
 
-use crate::base::compute::beside;
+use crate::base::compute::offload;
 use crate::base::errors;
 use crate::data::store::Store;
 use crate::read::meter::Meter;
@@ -40,7 +40,7 @@ pub(crate) fn run(caller: &Caller<'_>, command: EBackup) -> Work {
             let read = Copy { store, place, dialect: caller.state.dialect };
             let (io, reply) =
                 (caller.shared.io.clone(), measured(caller.shared.output.clone(), read));
-            Box::pin(async move { beside(&io, reply).await })
+            Box::pin(async move { offload(&io, reply).await })
         }
     };
     Work::Read { future, partition: None }

@@ -10,7 +10,7 @@ use sierradb_protocol::command::AppendEvent;
 use sierradb_protocol::{PartitionId, Position, Refusal};
 use uuid::Uuid;
 
-use crate::base::compute::apart;
+use crate::base::compute::offload_blocking;
 use crate::base::knobs::{LARGE_APPEND_BYTES, LARGE_APPEND_EVENTS};
 use crate::serve::handler::append::{AppendKey, Drafting};
 use crate::serve::handler::strict::Lookup;
@@ -94,7 +94,7 @@ pub(super) fn start(
         {
             return refusal.into();
         }
-        match apart(&shared.io, begin).await {
+        match offload_blocking(&shared.io, begin).await {
             Ok(begun) => begun.reply(&shared, partition, dialect).await,
             Err(refusal) => refusal.into(),
         }
@@ -118,14 +118,14 @@ impl Begun {
         }
         match (result, answer) {
             (Ok(result), Answer::Many(streams)) => {
-                apart(&shared.io, move || Reply::appended_long(result, &streams, dialect)).await
+                offload_blocking(&shared.io, move || Reply::appended_long(result, &streams, dialect)).await
             }
             (Ok(result), Answer::Written(streams)) => {
-                apart(&shared.io, move || Reply::written_long(result, &streams, dialect)).await
+                offload_blocking(&shared.io, move || Reply::written_long(result, &streams, dialect)).await
             }
             (Ok(result), Answer::Positioned(write)) => {
                 let position = write.find(&result).await;
-                apart(&shared.io, move || write.reply(result, position, dialect)).await
+                offload_blocking(&shared.io, move || write.reply(result, position, dialect)).await
             }
             (result, answer) => reply_to_append(result, answer),
         }

@@ -12,7 +12,7 @@ use sierradb_protocol::reply::write_positioned;
 use sierradb_protocol::{Command, EventField, FieldList, PartitionId, Range, Refusal};
 
 use crate::base::clients::Client;
-use crate::base::compute::beside;
+use crate::base::compute::offload;
 use crate::base::errors;
 use crate::base::event::view;
 use crate::base::knobs::LONG_SCAN_EVENTS;
@@ -205,7 +205,7 @@ fn scan(
         return Work::Read { future: reply, partition };
     }
     let io = caller.shared.io.clone();
-    let future = Box::pin(async move { beside(&io, reply).await });
+    let future = Box::pin(async move { offload(&io, reply).await });
     Work::Read { future, partition }
 }
 

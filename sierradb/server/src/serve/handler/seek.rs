@@ -15,7 +15,7 @@ use sierradb_io::mutant;
 use sierradb_protocol::command::{EPSeek, ESeek};
 use sierradb_protocol::{PartitionId, Refusal, Value};
 
-use crate::base::compute::beside;
+use crate::base::compute::offload;
 use crate::base::errors;
 use crate::base::knobs::{FIRST_TIMES_READ, TIME_RUN_EVENTS};
 use crate::data::store::Store;
@@ -76,7 +76,7 @@ async fn find(
         let begin = look.next;
         let work = look_on(shared.database.clone(), searched.clone(), look, count);
         count = count.saturating_mul(2);
-        let (visited, seen) = beside(&shared.io, work).await?;
+        let (visited, seen) = offload(&shared.io, work).await?;
         look = seen;
         match look.found {
             Some(next) if look.with_trimmed && (is_limited || shared.database.may_have_trims()) => {

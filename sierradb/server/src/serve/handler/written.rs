@@ -12,7 +12,7 @@ use sierradb_protocol::{KeyRule, Refusal, StreamId, Value, id};
 use uuid::Uuid;
 
 use super::Caller;
-use crate::base::compute::apart;
+use crate::base::compute::offload_blocking;
 use crate::base::errors;
 use crate::base::event::NANOS_PER_MILLI;
 use crate::base::knobs::LARGE_APPEND_EVENTS;
@@ -81,7 +81,7 @@ impl LongRead for Lookup {
                 None => written.write_to(sink),
             }))
         };
-        let reply = if is_large { apart(&shared.io, encode).await } else { encode() };
+        let reply = if is_large { offload_blocking(&shared.io, encode).await } else { encode() };
         admit(meter, Ok(reply))
     }
 }

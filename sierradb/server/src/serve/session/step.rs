@@ -16,7 +16,7 @@ use sierradb_protocol::command::{AnyCommand, ClientCommand, Command, Profile, Sp
 use sierradb_protocol::{ErrorCode, KeyRule, ParseError, Refusal, Request, StreamId, Word};
 
 use crate::base::clients::Client;
-use crate::base::compute::apart;
+use crate::base::compute::offload_blocking;
 use crate::base::config::DEFAULT_USER;
 use crate::base::debug::line::Line;
 use crate::base::ids::Ids;
@@ -174,7 +174,7 @@ impl Session {
         let (io, name, request) =
             (self.shared.io.clone(), Bytes::copy_from_slice(name), request.kept());
         let command = async move {
-            apart(&io, move || AnyCommand::parse_with(&request.request(), rule)).await
+            offload_blocking(&io, move || AnyCommand::parse_with(&request.request(), rule)).await
         };
         self.unread = Some(Unread { command: Box::pin(command), name, received: now });
     }
