@@ -44,6 +44,7 @@ mod probe;
 mod replace;
 #[cfg(feature = "sim")]
 pub mod sim;
+mod sort;
 mod task;
 
 pub use clock::{Clock, Mono, WallMs};
@@ -62,4 +63,5 @@ pub use net::{Listener, Net, NetError, NetErrorKind, NetFut, Stream};
 pub use objects::{Object, ObjectError, ObjectFut, Objects, Precondition, Revision};
 pub use prng::{Entropy, Prng};
 pub use probe::{MutantFlag, Probe, Site};
+pub use sort::cold_sort_by_key;
 pub use task::{Shutdown, Spawner, Task, TaskControl, TaskName};

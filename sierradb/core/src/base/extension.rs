@@ -221,7 +221,7 @@ pub(crate) fn replaced(
     let values: Vec<Vec<u8>> = values.collect();
     let list = list.iter().zip(&values).map(|(entry, value)| Entry { kind: entry.kind, value });
     let mut list: Vec<Entry<'_>> = list.collect();
-    list.sort_by_key(|entry| (entry.kind, entry.value)); // tags must stay sorted by value
+    sierradb_io::cold_sort_by_key(&mut list, |entry| (entry.kind, entry.value)); // tags must stay sorted by value
     encode(&list)
 }
 

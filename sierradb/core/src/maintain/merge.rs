@@ -12,7 +12,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
-use sierradb_io::{File, Shutdown, mutant, site};
+use sierradb_io::{File, Shutdown, mutant, site, cold_sort_by_key};
 
 use super::indexes::{Indexes, report};
 use crate::base::knobs::MERGE_SYNC_BYTES;
@@ -39,7 +39,7 @@ pub(super) async fn adopt_runs(indexes: &Indexes, open: &OpenBucket) {
     let OpenBucket { bucket, dir, .. } = open;
     let names = run_files(bucket, dir).await;
     let mut spans: Vec<Span> = names.iter().filter_map(|name| Span::parse(name)).collect();
-    spans.sort_by_key(|span| Reverse(span.count()));
+    cold_sort_by_key(&mut spans, |span| Reverse(span.count()));
     for span in spans {
         let sealed = bucket.segment_set.read().sealed.clone();
         let Some(segments) = sealed.sources_of(span).and(sealed.segments_of(span)) else {

@@ -6,7 +6,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use sierradb_io::{DiskError, Entry, File, Io, OpenOptions, mutant, site};
+use sierradb_io::{DiskError, Entry, File, Io, OpenOptions, mutant, site, cold_sort_by_key};
 
 use super::verdict::{Later, Scene, Verdict, judge, max_frame_len};
 use crate::base::limits::{START_READ_ATTEMPTS, START_READ_PAUSE};
@@ -66,7 +66,7 @@ pub(crate) async fn find_segments(
         Some(_) | None => None,
     });
     let mut logs = logs.collect::<Vec<_>>();
-    logs.sort_by_key(|(number, _)| std::cmp::Reverse(*number));
+    cold_sort_by_key(&mut logs, |(number, _)| std::cmp::Reverse(*number));
     let mut found = Vec::with_capacity(logs.len());
     let mut has_successor = false;
     let has_journal = entries.iter().any(|entry| entry.name == JOURNAL_NAME);

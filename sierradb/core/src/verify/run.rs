@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use sierradb_io::{DiskErrorKind, Io, site};
+use sierradb_io::{DiskErrorKind, Io, site, cold_sort_by_key};
 
 use super::bucket::BucketCheck;
 use super::report::{
@@ -81,7 +81,7 @@ pub(super) async fn verify_with_budget(
         buckets.push(report);
         partitions.extend(seen);
     }
-    partitions.sort_by_key(|partition| partition.partition_id);
+    cold_sort_by_key(&mut partitions, |partition| partition.partition_id);
     let (findings, unlisted_findings, soundness) =
         (findings.listed, findings.unlisted, findings.soundness);
     Ok(VerifyReport { buckets, partitions, findings, unlisted_findings, soundness })

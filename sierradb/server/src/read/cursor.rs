@@ -60,7 +60,7 @@ pub(super) async fn sources_in_order(
     });
     // Corruption can hide the newest events, so its error takes precedence over the refusal.
     let mut sources: Vec<Source> = sources.try_collect().await.map_err(errors::of_read)?;
-    sources.sort_by_key(|it| it.partition);
+    sources.sort_unstable_by_key(|it| it.partition);
     let sources = Sources::new(sources);
     let AllStart::Position(position) = start else { return Ok(sources) };
     check_position(store, horizon, position).await.map(|()| sources)

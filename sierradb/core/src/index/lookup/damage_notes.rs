@@ -6,7 +6,7 @@
 use std::path::Path;
 
 use bytes::Bytes;
-use sierradb_io::{DiskError, DiskErrorKind, Io};
+use sierradb_io::{DiskError, DiskErrorKind, Io, cold_sort_by_key};
 
 use crate::base::limits::{MAX_CAUSE_CHARS, MAX_DAMAGES_NOTED, MAX_NOTE_BYTES};
 use crate::base::lines;
@@ -80,7 +80,7 @@ fn decode(bytes: &[u8]) -> Option<Vec<DamagedPlace>> {
         Some(DamagedPlace { segment, offset, cause: cause.to_owned() })
     };
     let mut places = fields.into_iter().map(place).collect::<Option<Vec<_>>>()?;
-    places.sort_by_key(|place| (place.segment, place.offset));
+    cold_sort_by_key(&mut places, |place| (place.segment, place.offset));
     Some(places)
 }
 

@@ -14,7 +14,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::{Bytes, BytesMut};
 use serde_json::Value as Json;
-use sierradb_io::{DiskError, DiskErrorKind, File, Io, OpenOptions, Shutdown, Task, TaskName};
+use sierradb_io::{DiskError, DiskErrorKind, File, Io, OpenOptions, Shutdown, Task, TaskName, cold_sort_by_key};
 use tokio::sync::Notify;
 
 use crate::base::limits::{
@@ -303,7 +303,7 @@ pub(crate) async fn read(io: &Io, dir: &Path, name: &str) -> Result<Recorded, Di
     if let (true, Some(error)) = (halves.is_empty(), missing) {
         return Err(error);
     }
-    halves.sort_by_key(|text| number_of(text));
+    cold_sort_by_key(&mut halves, |text| number_of(text));
     Ok(Recorded { halves })
 }
 

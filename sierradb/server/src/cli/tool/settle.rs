@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use sierradb_io::Io;
+use sierradb_io::{Io, cold_sort_by_key};
 use sierradb_protocol::command::{EGet, EPSeq, ESInfo, ESVer};
 use sierradb_protocol::reply::{StreamInfo, read_first_version, read_position};
 use sierradb_protocol::{Command, PartitionId, StreamId, Value};
@@ -131,7 +131,7 @@ impl<'a> Settler<'a> {
                     if !first.is_ordered() && (!is_sorted || idle_rounds == 0) =>
                 {
                     is_sorted = true;
-                    left.sort_by_key(|(append, _)| append.lines.first().and_then(|it| it.version));
+                    cold_sort_by_key(&mut left, |(append, _)| append.lines.first().and_then(|it| it.version));
                     None
                 }
                 Verdict::Misplaced { line, cause } => {

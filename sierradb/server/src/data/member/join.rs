@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 
 use sierradb_cluster::Welcome;
-use sierradb_io::Io;
+use sierradb_io::{Io, cold_sort_by_key};
 use sierradb_net::{multiaddr, socket_addr};
 use sierradb_protocol::command::{Acl, ECluster};
 use sierradb_protocol::{Command, ErrorCode, Value};
@@ -155,7 +155,7 @@ async fn ask(
         && let Some((host, port)) = split_address(server.address())
         && let Ok(mut found) = io.net().resolve(host, port).await
     {
-        found.sort_by_key(|it| it.ip() != peer.stream.peer_addr().ip());
+        cold_sort_by_key(&mut found, |it| it.ip() != peer.stream.peer_addr().ip());
         let is_alike = |it: &&SocketAddr| it.is_ipv4() == listens.is_ipv4();
         let asked = found.iter().find(is_alike).or(found.first());
         listens.set_ip(asked.map_or(listens.ip(), SocketAddr::ip));

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use sierradb_io::{Mono, site};
+use sierradb_io::{Mono, site, cold_sort_by_key};
 
 use crate::base::clients::{Client, Filter};
 use crate::base::limits::{OUTPUT_PATIENCE, UPLOAD_PATIENCE};
@@ -62,7 +62,7 @@ impl SlowClients {
         let sent = |client: &Client| (client.waiting_bytes() > 0).then(|| client.sent_bytes());
         let slow = self.outputs.still(shared, OUTPUT_PATIENCE, sent).into_iter();
         let mut slow: Vec<_> = slow.map(|client| (client.waiting_bytes(), client)).collect();
-        slow.sort_by_key(|(waiting, client)| (std::cmp::Reverse(*waiting), client.id));
+        cold_sort_by_key(&mut slow, |(waiting, client)| (std::cmp::Reverse(*waiting), client.id));
         let mut wanted = shared.output.max_bytes() / 4;
         for (waiting, client) in slow {
             if wanted == 0 {

@@ -17,7 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
-use sierradb_io::MutantFlag;
+use sierradb_io::{MutantFlag, cold_sort_by_key};
 use uuid::Uuid;
 
 pub(crate) use self::split::ProgressSplitter;
@@ -178,7 +178,7 @@ impl Progress {
             keys.extend(self.all_keys());
         }
         let mut items: Vec<Item> = keys.into_iter().filter_map(|key| self.item(key)).collect();
-        items.sort_by_key(|item| match item {
+        cold_sort_by_key(&mut items, |item| match item {
             Item::Park(..) => 0,
             Item::Group(..) => 1,
             Item::Unpark(..) => 2,

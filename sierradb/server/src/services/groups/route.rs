@@ -8,7 +8,7 @@ use futures_util::StreamExt;
 use futures_util::future::try_join_all;
 use futures_util::stream::FuturesUnordered;
 use sierradb::Feature;
-use sierradb_io::{Mono, NodeId, Shutdown, mutant, site};
+use sierradb_io::{Mono, NodeId, Shutdown, mutant, site, cold_sort_by_key};
 use sierradb_net::Dialect;
 use sierradb_protocol::command::{AnyCommand, EGroup, GroupRead};
 use sierradb_protocol::reply::{FailingEvent, GroupInfo, GroupPartition, ParkedStream};
@@ -125,7 +125,7 @@ impl Route<'_> {
                 partitions.push((row, lanes.positions));
             }
         }
-        partitions.sort_by_key(|(it, _)| it.partition);
+        cold_sort_by_key(&mut partitions, |(it, _)| it.partition);
         Ok(partitions)
     }
 
@@ -154,7 +154,7 @@ impl Route<'_> {
                 streams.push(row);
             }
         }
-        streams.sort_by_key(|it| it.partition);
+        cold_sort_by_key(&mut streams, |it| it.partition);
         streams.truncate(PARKED_LISTED_MAX);
         Ok(streams)
     }

@@ -167,7 +167,7 @@ async fn erase_events(
     mut events: Vec<Located>,
     audit: &Bytes,
 ) -> Result<Tally, Refusal> {
-    events.sort_by_key(|it| (it.stream.partition, it.sequence));
+    sierradb_io::cold_sort_by_key(&mut events, |it| (it.stream.partition, it.sequence));
     let (mut tally, mut left) = (Tally::default(), events.as_slice());
     while !left.is_empty() {
         let step = Step::EraseEvents { events: left.to_vec(), audit: audit.clone() };

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 
 use futures_util::future::join_all;
 use sierradb::{ReadError, ReadRange, Search};
-use sierradb_io::{NodeId, mutant};
+use sierradb_io::{NodeId, mutant, cold_sort_by_key};
 use sierradb_protocol::command::ErasureCursor;
 use sierradb_protocol::limits::ERASE_IDS_MAX;
 use sierradb_protocol::reply::TagPage;
@@ -106,7 +106,7 @@ impl Hits {
         self.next = next;
         self.hits.extend(other.hits);
         self.hits.retain(|hit| next.is_none_or(|next| hit.place < next));
-        self.hits.sort_by_key(|hit| hit.place);
+        cold_sort_by_key(&mut self.hits, |hit| hit.place);
         self.hits.dedup_by_key(|hit| hit.place);
     }
 }

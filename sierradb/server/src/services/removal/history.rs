@@ -71,7 +71,7 @@ pub(crate) async fn run(service: &Removals, cursor: ErasureCursor) -> Result<Era
         }
         tokio::task::yield_now().await;
     }
-    page.erasures.sort_by_key(|it| it.erased_at_ms);
+    sierradb_io::cold_sort_by_key(&mut page.erasures, |it| it.erased_at_ms);
     Ok(page)
 }
 

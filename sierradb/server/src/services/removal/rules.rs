@@ -255,7 +255,7 @@ async fn change(
             return Err(Refusal::TooManyRules { limit });
         }
         rules.extend(new);
-        rules.sort_by(|a, b| a.prefix.cmp(&b.prefix));
+        sierradb_io::cold_sort_by_key(&mut rules, |it| it.prefix.clone());
         let payload = serde_json::to_vec(&rules).map_err(|it| errors::internal(&it.to_string()))?;
         let expected = version.map_or(ExpectedVersion::Empty, ExpectedVersion::Exact);
         let note = note::new(&service.io, STREAM, (NOTE_NAME, payload.into()), expected);

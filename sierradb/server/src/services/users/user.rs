@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use sierradb_io::{Io, mutant};
+use sierradb_io::{Io, mutant, cold_sort_by_key};
 use sierradb_protocol::command::{ALL_CATEGORIES, Entry};
 use sierradb_protocol::{Quoted, glob_matches_exactly};
 
@@ -369,7 +369,7 @@ impl User {
     /// Describes the user without its passwords, which are only counted. The order of the rules makes no difference.
     pub(super) fn summary(&self) -> String {
         let mut streams = self.streams.clone();
-        streams.sort_by(|a, b| a.glob.cmp(&b.glob));
+        cold_sort_by_key(&mut streams, |it| it.glob.clone());
         let mut words = vec![self.name.clone(), self.passwords.len().to_string()];
         words.extend(self.flags().map(str::to_owned));
         words.extend(streams.iter().map(StreamRule::text));

@@ -100,11 +100,11 @@ impl DryRun {
             }
         }
         // An import also sorts such lines within a batch.
-        postponed.sort_by_key(|(line, _)| line.version);
+        sierradb_io::cold_sort_by_key(&mut postponed, |(line, _)| line.version);
         for (line, conflict) in postponed {
             report(line.number, conflict.or(self.append(line)));
         }
-        faults.sort_by_key(|fault| fault.line);
+        sierradb_io::cold_sort_by_key(&mut faults, |fault| fault.line);
         faults.dedup();
         self.errors += faults.len() as u64;
         Ok(faults)
