@@ -1,4 +1,4 @@
-//! Incremental backups of a running database, and restores from them.
+//! Incremental backups of a running database with [`back_up_to`], and restores from them with [`restore_from`].
 //!
 //! A log only grows, so a backup is a *mirror* of all logs that grows with them. Each run asks its [`Origin`] for a
 //! snapshot (a [`Moment`]), copies the new frames up to there, checks each frame and its link to the one before, syncs, and
@@ -9,7 +9,7 @@
 //!
 //! A mirror is a directory, or a prefix in object storage; see [`Location`].
 //!
-//! [`restore()`] copies a mirror up to one of its snapshots into an empty directory. The result is another database: it has
+//! A restore copies a mirror up to one of its snapshots into an empty directory. The result is another database: it has
 //! neither the votes nor the id of the old one, and a [`Fork`] records where it left the old history.
 //!
 //! # Invariants
@@ -27,10 +27,11 @@
 //!
 //! ```no_run
 //! # async fn example(mut database: sierradb::Database) -> Result<(), sierradb::backup::BackupError> {
-//! use sierradb::backup::{Pace, back_up};
+//! use sierradb::backup::{BackupOptions, Location, back_up_to};
 //!
 //! let io = sierradb_io::Io::os();
-//! back_up(&io, &mut database, "/backups/orders".as_ref(), Pace::default(), &mut |_| {}).await?;
+//! let location = Location::Directory("/backups/orders".as_ref());
+//! back_up_to(&io, &mut database, location, BackupOptions::default(), &mut |_| {}).await?;
 //! # Ok(()) }
 //! ```
 
@@ -56,6 +57,7 @@ mod rewrite;
 mod run;
 mod salvage;
 mod scrub;
+mod shorthands;
 mod source;
 mod split;
 mod staging;
@@ -69,8 +71,9 @@ pub use fork::Fork;
 pub use objects::Location;
 pub use origin::{Frames, LogPlace, Moment, Origin};
 pub use report::{Corruption, OnProgress, OnReport, Progress, Report};
-pub use restore::{RestoreOptions, Restored, restore, restore_from, restore_with};
-pub use run::{BackedUp, BackupOptions, back_up, back_up_to, back_up_with};
+pub use restore::{RestoreOptions, Restored, restore_from};
+pub use run::{BackedUp, BackupOptions, back_up_to};
+pub use shorthands::{back_up, back_up_with, restore, restore_with};
 #[doc(hidden)]
 pub use {
     restore::restore_split,

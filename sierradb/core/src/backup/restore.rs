@@ -15,7 +15,7 @@ use super::fork::Fork;
 use super::mirror::{Mirror, frames_after};
 use super::objects::{Location, explain};
 use super::origin::{LogPlace, Moment};
-use super::report::{OnProgress, OnReport, Progress, Report, only_copying};
+use super::report::{OnReport, Progress, Report};
 use super::salvage;
 use super::split::{Split, SplitWriter};
 use super::staging::{self, Staging};
@@ -114,54 +114,19 @@ impl Restored {
     }
 }
 
-/// Restores the backup in `from` into `dir` as the data directory of a single server. `dir` must be empty or missing.
-/// Uses the newest snapshot at or before `until_ms`, and returns that snapshot. Durable on return.
+/// Restores a snapshot of the backup at `from` into `dir` as the data directory of a single server. `dir` must be empty
+/// or missing. Durable on return.
 ///
 /// # Errors
 /// Fails with a [`BackupError`]. The restore can then be retried, and a partial restore never opens as a database.
-pub async fn restore(
-    io: &Io,
-    from: &Path,
-    dir: &Path,
-    until_ms: Option<u64>,
-    on_progress: OnProgress<'_>,
-) -> Result<Moment, BackupError> {
-    let options = RestoreOptions { until_ms, ..RestoreOptions::default() };
-    Ok(restore_with(io, from, dir, options, &mut only_copying(on_progress)).await?.moment)
-}
-
-/// As [`restore`], with more options and reports.
-///
-/// # Errors
-/// As [`restore`].
-pub async fn restore_with(
-    io: &Io,
-    from: &Path,
-    dir: &Path,
-    options: RestoreOptions,
-    on_report: OnReport<'_>,
-) -> Result<Restored, BackupError> {
-    restore_from(io, Location::Directory(from), dir, options, on_report).await
-}
-
-/// As [`restore_with`], for a backup at any location.
-///
-/// # Errors
-/// As [`restore`].
-pub async fn restore_from(
-    io: &Io,
-    from: Location<'_>,
-    dir: &Path,
-    options: RestoreOptions,
-    on_report: OnReport<'_>,
-) -> Result<Restored, BackupError> {
+pub async fn restore_from(io: &Io, from: Location<'_>, dir: &Path, options: RestoreOptions, on_report: OnReport<'_>) -> Result<Restored, BackupError> {
     restore_split(io, from, dir, options, None, on_report).await
 }
 
-/// As [`restore_with`], but with the bucket count of `split` if that is given.
+/// Implements [`restore_from`]. Only the server can pass a `split`, which changes the bucket count.
 ///
 /// # Errors
-/// As [`restore`].
+/// As [`restore_from`].
 pub fn restore_split<'a>(
     io: &'a Io,
     from: Location<'a>,

@@ -20,7 +20,7 @@ use super::error::BackupError;
 use super::files::LogFiles;
 use super::objects::{Location, ObjectMirror, PieceWriter, explain};
 use super::origin::{LogPlace, Moment, Origin};
-use super::report::{OnProgress, OnReport, Progress, Report, only_copying};
+use super::report::{OnReport, Progress, Report};
 use super::source::sound;
 use super::target::{self, TargetDisk};
 use crate::base::limits::{BACKUP_SAVE_INTERVAL, OBJECTS_SAVE_INTERVAL_MS};
@@ -66,40 +66,11 @@ pub(super) struct Run<'a, O> {
     has_new_suspects: bool,
 }
 
-/// Adds a new snapshot of `origin` to the backup in `dir`, and creates the backup if `dir` is empty or missing. Durable
-/// on return.
+/// Adds a new snapshot of `origin` to the backup at `location`, and creates the backup if that is empty or missing.
+/// Durable on return.
 ///
 /// # Errors
 /// Fails with a [`BackupError`]. The backup keeps its earlier snapshots.
-pub async fn back_up(
-    io: &Io,
-    origin: &mut impl Origin,
-    dir: &Path,
-    pace: Pace,
-    on_progress: OnProgress<'_>,
-) -> Result<BackedUp, BackupError> {
-    back_up_with(io, origin, dir, pace, &mut only_copying(on_progress)).await
-}
-
-/// Like [`back_up`], but also reports verification, repairs and warnings.
-///
-/// # Errors
-/// Fails like [`back_up`].
-pub async fn back_up_with(
-    io: &Io,
-    origin: &mut impl Origin,
-    dir: &Path,
-    pace: Pace,
-    on_report: OnReport<'_>,
-) -> Result<BackedUp, BackupError> {
-    back_up_to(io, origin, Location::Directory(dir), BackupOptions { pace, keep: None }, on_report)
-        .await
-}
-
-/// Like [`back_up_with`], to any location and with all options.
-///
-/// # Errors
-/// Fails like [`back_up`].
 pub async fn back_up_to(
     io: &Io,
     origin: &mut impl Origin,
