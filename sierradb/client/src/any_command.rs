@@ -25,7 +25,6 @@ use crate::write::EWriteRequest;
 ///
 /// Later versions may add methods, always with default implementations. Each method fails if the server rejects the
 /// request or the connection fails. A server rejects requests that were introduced after its release.
-#[doc(hidden)]
 pub trait SierraAnyCommandExt: SierraAsyncClientExt {
     /// Sends one request and returns its reply.
     fn run_any(

@@ -40,7 +40,7 @@ use crate::subscription::SubscriptionManager;
 /// An async client with one method for each command. Most applications should use [`Store`](crate::Store) instead.
 ///
 /// Cloning is cheap. All clones share one connection and pipeline their requests, so any number of tasks can use the
-/// client at once. Import `SierraAsyncClientExt` for the commands.
+/// client at once. Import [`SierraAsyncClientExt`] for the commands.
 ///
 /// If the connection breaks or the server is temporarily unavailable, the client retries the request on the same or the
 /// next node, for up to [`ClientOptions::retry_for`]. This is safe for appends: the client gives every event an id

@@ -19,7 +19,6 @@ use crate::request::{EPScanRequest, EScanRequest, ScanStart};
 ///
 /// Each method fails if an argument is invalid, the server rejects the request, or the connection fails. A failed
 /// append may have been stored anyway; see [`ClientError::is_outcome_unknown`].
-#[doc(hidden)]
 pub trait SierraAsyncClientExt: Sync {
     /// Sends one command and returns its reply.
     fn run(&self, command: Command) -> impl Future<Output = Result<Value, ClientError>> + Send;

@@ -50,9 +50,7 @@
 //!
 //! # Single commands
 //!
-//! [`SierraClient`] also works with older servers, and has [subscriptions](SubscriptionManager). Its commands are the
-//! methods of the traits `SierraAsyncClientExt`, `SierraAnyCommandExt` and `SierraOperatorExt`, which are supported but
-//! not listed here. Most other types on this page are their arguments and replies.
+//! [`Store::call`] sends any other command. The module [`low_level`] has the older client, with subscriptions.
 #![expect(
     clippy::disallowed_macros,
     reason = "`store::worker` has a task-local, and clippy accepts this exception only for the crate"
@@ -71,6 +69,7 @@ mod group;
 mod identity;
 pub mod limits;
 mod load;
+pub mod low_level;
 mod operate;
 mod options;
 mod positions;
@@ -88,40 +87,7 @@ mod tls;
 mod worker;
 mod write;
 
-pub use any_command::SierraAnyCommandExt;
-pub use client::{ClientOptions, SierraClient};
-pub use commands::SierraAsyncClientExt;
-#[doc(hidden)]
-pub use dial::{Dial, Transport};
-pub use error::ClientError;
-pub use group::{GroupDefinition, GroupQuery};
-pub use load::LoadedEvent;
-pub use operate::SierraOperatorExt;
-pub use options::{EAppendOptions, EMAppendEvent, EWriteEvent};
-pub use query::{AllQuery, KeyEvents, KeyQuery, PartitionQuery};
-pub use read::EReadRequest;
-pub use request::{EPScanRequest, EScanRequest, ScanStart};
-pub use sierradb_protocol::command::{
-    AclDryRun, AclGenPass, AclShare, CheckedHello, EAll, EAllOrdered, EErase, EErasure, EPSub,
-    ERetain, EScanFields, ESub, ETrim, EraseTarget, ErasureCursor, FollowFrom, PushKind,
-    RetentionRule, StreamSource, TrimAction,
-};
-pub use sierradb_protocol::reply::{
-    Appended, AppendedEvent, BucketLeader, BucketState, ClusterNode, ClusterStatus, Erased,
-    Erasure, ErasurePage, Event, EventBatch, EventPage, EventRow, FailingEvent, FoundEvents,
-    FoundPage, GroupBatch, GroupInfo, GroupPartition, HelloReply, ListedEvent, ListedRule,
-    ListedStream, MultiAppended, ParkedStream, PartitionPlace, PulledEvents, ReplicaState,
-    RetentionEstimate, RowBatch, SeekPreview, StreamInfo, StreamPage, TagPage, TaggedBatch,
-    TaggedEvent, Written,
-};
-pub use sierradb_protocol::{
-    AnyCommand, Command, Cursor, Delivery, ErrorCode, EventField, ExpectedVersion, FieldList,
-    Filter, FilterError, Key, KeyRule, ParseError, PartitionId, PartitionSelector, PartitionSet,
-    Selector, StreamId, Value,
-};
-pub use snapshot::{LastEvent, Loaded};
 #[doc(inline)]
 pub use store::Store;
-pub use subscription::{SierraMessage, Subscription, SubscriptionManager};
-pub use worker::GroupEvent;
-pub use write::EWriteRequest;
+#[doc(hidden)]
+pub use {dial::{Dial, Transport}, low_level::*};

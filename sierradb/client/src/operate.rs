@@ -15,7 +15,6 @@ use crate::error::ClientError;
 /// to.
 ///
 /// Each method fails if the server rejects the request or the connection fails.
-#[doc(hidden)]
 pub trait SierraOperatorExt: SierraAsyncClientExt {
     /// Returns the server's version and the number of partitions (`HELLO`).
     fn hello(&self) -> impl Future<Output = Result<HelloReply, ClientError>> + Send {
