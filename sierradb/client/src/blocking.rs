@@ -22,27 +22,20 @@
     reason = "a client runs in an application, whose threads wait here"
 )]
 
-mod aggregates;
+mod commands;
 mod filtered;
-mod groups;
-mod removal;
 mod store;
 
 use std::sync::Arc;
 
-use sierradb_protocol::reply::{
-    Appended, Event, EventBatch, EventPage, MultiAppended, PulledEvents, StreamInfo, StreamPage,
-};
-use sierradb_protocol::{AnyCommand, Command, Cursor, PartitionSelector, Value};
+use sierradb_protocol::PartitionSelector;
+use sierradb_protocol::reply::{EventBatch, PulledEvents};
 use tokio::runtime::{Builder, Runtime};
 use uuid::Uuid;
 
-use crate::any_command::SierraAnyCommandExt;
 use crate::client::ClientOptions;
 use crate::commands::SierraAsyncClientExt;
 use crate::error::ClientError;
-use crate::load::LoadedEvent;
-use crate::options::{EAppendOptions, EMAppendEvent};
 use crate::request::ScanStart;
 use crate::subscription::{SierraMessage, Subscription};
 
@@ -120,68 +113,12 @@ impl SierraClient {
         self.runtime.block_on(call)
     }
 
-    /// Sends one command and returns its reply.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the server rejects the request or the connection fails.
-    pub fn run(&self, command: Command) -> Result<Value, ClientError> {
-        self.wait(self.client.run(command))
-    }
-
-    /// Sends any request and returns its reply. See `SierraAnyCommandExt::run_any`.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the server rejects the request or the connection fails.
-    pub fn run_any(&self, command: AnyCommand) -> Result<Value, ClientError> {
-        self.wait(self.client.run_any(command))
-    }
-
     /// Returns the id of the database that this client is bound to. See [`crate::SierraClient::database_id`].
     pub fn database_id(&self) -> Option<Uuid> {
         self.client.database_id()
     }
 
-    /// Appends an event to a stream. See `SierraAsyncClientExt::eappend`.
-    ///
-    /// # Errors
-    ///
-    /// Fails if an argument is invalid, the server rejects the request, or the connection fails. Check
-    /// [`ClientError::is_outcome_unknown`] before you assume that nothing was stored.
-    pub fn eappend(
-        &self,
-        stream_id: &str,
-        event_name: &str,
-        options: EAppendOptions,
-    ) -> Result<Appended, ClientError> {
-        self.wait(self.client.eappend(stream_id, event_name, options))
-    }
-
-    /// Appends events to one or more streams atomically. See `SierraAsyncClientExt::emappend`.
-    ///
-    /// # Errors
-    ///
-    /// Fails if an argument is invalid, the server rejects the request, or the connection fails. Check
-    /// [`ClientError::is_outcome_unknown`] before you assume that nothing was stored.
-    pub fn emappend(
-        &self,
-        partition_key: Uuid,
-        events: Vec<EMAppendEvent>,
-    ) -> Result<MultiAppended, ClientError> {
-        self.wait(self.client.emappend(partition_key, events))
-    }
-
-    /// Returns the event with this id. See `SierraAsyncClientExt::eget`.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the server rejects the request or the connection fails.
-    pub fn eget(&self, event_id: Uuid) -> Result<Option<Event>, ClientError> {
-        self.wait(self.client.eget(event_id))
-    }
-
-    /// Reads one page of a stream. See `SierraAsyncClientExt::escan`.
+    /// Reads one page of a stream. See [`SierraAsyncClientExt::escan`].
     ///
     /// # Errors
     ///
@@ -196,7 +133,7 @@ impl SierraClient {
         self.wait(self.client.escan(stream_id, start, end, count).execute())
     }
 
-    /// Reads one page of a partition. See `SierraAsyncClientExt::epscan`.
+    /// Reads one page of a partition. See [`SierraAsyncClientExt::epscan`].
     ///
     /// # Errors
     ///
@@ -209,29 +146,6 @@ impl SierraClient {
         count: Option<u64>,
     ) -> Result<EventBatch, ClientError> {
         self.wait(self.client.epscan(partition, start, end, count).execute())
-    }
-
-    /// Reads all events of a stream from version `start`. See `SierraAsyncClientExt::read_stream`.
-    ///
-    /// # Errors
-    ///
-    /// Fails if an argument is invalid, the server rejects the request, or the connection fails.
-    pub fn read_stream(&self, stream_id: &str, start: u64) -> Result<Vec<Event>, ClientError> {
-        self.wait(self.client.read_stream(stream_id, start))
-    }
-
-    /// Reads the version, name and payload of all events of a stream from version `start`. See
-    /// `SierraAnyCommandExt::load_stream`.
-    ///
-    /// # Errors
-    ///
-    /// Fails if an argument is invalid, the server rejects the request, or the connection fails.
-    pub fn load_stream(
-        &self,
-        stream_id: &str,
-        start: u64,
-    ) -> Result<Vec<LoadedEvent>, ClientError> {
-        self.wait(self.client.load_stream(stream_id, start))
     }
 
     /// Reads events of several streams without waiting for new events. Continues after the previous result `earlier`,
@@ -253,108 +167,6 @@ impl SierraClient {
         self.wait(request.execute())
     }
 
-    /// Returns a page of events from all partitions. See `SierraAsyncClientExt::eall`.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the server rejects the request or the connection fails.
-    pub fn eall(&self, cursor: Cursor, count: Option<u64>) -> Result<EventPage, ClientError> {
-        self.wait(self.client.eall(cursor, count))
-    }
-
-    /// Returns a page of events from all partitions in a stable global order. See
-    /// `SierraAnyCommandExt::eall_ordered`.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the server rejects the request or the connection fails.
-    pub fn eall_ordered(
-        &self,
-        cursor: Cursor,
-        count: Option<u64>,
-    ) -> Result<EventPage, ClientError> {
-        self.wait(self.client.eall_ordered(cursor, count))
-    }
-
-    /// Returns a page of streams. See `SierraAsyncClientExt::estreams`.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the server rejects the request or the connection fails.
-    pub fn estreams(
-        &self,
-        cursor: Cursor,
-        prefix: &str,
-        count: Option<u64>,
-    ) -> Result<StreamPage, ClientError> {
-        self.wait(self.client.estreams(cursor, prefix, count))
-    }
-
-    /// Returns a summary of a stream. See `SierraAsyncClientExt::esinfo`.
-    ///
-    /// # Errors
-    ///
-    /// Fails if an argument is invalid, the server rejects the request, or the connection fails.
-    pub fn esinfo(
-        &self,
-        stream_id: &str,
-        partition_key: Option<Uuid>,
-    ) -> Result<Option<StreamInfo>, ClientError> {
-        self.wait(self.client.esinfo(stream_id, partition_key))
-    }
-
-    /// Returns the last version of a stream. See `SierraAsyncClientExt::esver`.
-    ///
-    /// # Errors
-    ///
-    /// Fails if an argument is invalid, the server rejects the request, or the connection fails.
-    pub fn esver(
-        &self,
-        stream_id: &str,
-        partition_key: Option<Uuid>,
-    ) -> Result<Option<u64>, ClientError> {
-        self.wait(self.client.esver(stream_id, partition_key))
-    }
-
-    /// Returns the last sequence of a partition. See `SierraAsyncClientExt::epseq`.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the server rejects the request or the connection fails.
-    pub fn epseq(
-        &self,
-        partition: impl Into<PartitionSelector> + Send,
-    ) -> Result<Option<u64>, ClientError> {
-        self.wait(self.client.epseq(partition))
-    }
-
-    /// Finds the first event of a stream at or after a time. See `SierraAsyncClientExt::eseek`.
-    ///
-    /// # Errors
-    ///
-    /// Fails if an argument is invalid, the server rejects the request, or the connection fails.
-    pub fn eseek(
-        &self,
-        stream_id: &str,
-        timestamp_ms: u64,
-        partition_key: Option<Uuid>,
-    ) -> Result<Option<u64>, ClientError> {
-        self.wait(self.client.eseek(stream_id, timestamp_ms, partition_key))
-    }
-
-    /// Finds the first event of a partition at or after a time. See `SierraAsyncClientExt::epseek`.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the server rejects the request or the connection fails.
-    pub fn epseek(
-        &self,
-        partition: impl Into<PartitionSelector> + Send,
-        timestamp_ms: u64,
-    ) -> Result<Option<u64>, ClientError> {
-        self.wait(self.client.epseek(partition, timestamp_ms))
-    }
-
     /// Runs an async closure with the underlying [`crate::SierraClient`] and blocks until it finishes. Use it for
     /// methods that have no blocking version:
     ///
@@ -368,15 +180,6 @@ impl SierraClient {
     /// ```
     pub fn call<T>(&self, call: impl AsyncFnOnce(&crate::SierraClient) -> T) -> T {
         self.wait(call(&self.client))
-    }
-
-    /// Checks that the server responds. See `SierraAsyncClientExt::ping`.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the server rejects the request or the connection fails.
-    pub fn ping(&self) -> Result<(), ClientError> {
-        self.wait(self.client.ping())
     }
 
     /// Subscribes to a stream that has the default partition key, starting at `version` (inclusive).

@@ -1,14 +1,11 @@
-//! The blocking methods for filtered reads and subscriptions.
+//! The blocking form of filtered subscriptions.
 
 use sierradb_protocol::Filter;
 use sierradb_protocol::command::EPSub;
-use sierradb_protocol::reply::{FoundEvents, FoundPage, TaggedEvent};
-use uuid::Uuid;
+use sierradb_protocol::reply::TaggedEvent;
 
 use super::{Messages, SierraClient};
-use crate::any_command::SierraAnyCommandExt;
 use crate::error::ClientError;
-use crate::query::{AllQuery, KeyEvents, KeyQuery, PartitionQuery};
 
 /// A blocking iterator over the events of a subscription, with their tags. It waits for new events, and ends only after
 /// it has returned an error.
@@ -16,51 +13,6 @@ use crate::query::{AllQuery, KeyEvents, KeyQuery, PartitionQuery};
 pub struct Events(Messages);
 
 impl SierraClient {
-    /// Returns a page of the matching events of all partitions. See `SierraAnyCommandExt::eall_filtered`.
-    ///
-    /// # Errors
-    ///
-    /// Fails if an argument is invalid, the server rejects the request, or the connection fails.
-    pub fn eall_filtered(&self, query: AllQuery) -> Result<FoundPage, ClientError> {
-        self.wait(self.client.eall_filtered(query))
-    }
-
-    /// Returns a page of the matching events of some partitions. See `SierraAnyCommandExt::eread_filtered`.
-    ///
-    /// # Errors
-    ///
-    /// Fails if an argument is invalid, the server rejects the request, or the connection fails.
-    pub fn eread_filtered(&self, query: PartitionQuery) -> Result<FoundEvents, ClientError> {
-        self.wait(self.client.eread_filtered(query))
-    }
-
-    /// Returns a page of the matching events of one partition key. See `SierraAnyCommandExt::eread_key`.
-    ///
-    /// # Errors
-    ///
-    /// Fails if an argument is invalid, the server rejects the request, or the connection fails.
-    pub fn eread_key(&self, query: KeyQuery) -> Result<KeyEvents, ClientError> {
-        self.wait(self.client.eread_key(query))
-    }
-
-    /// Reads all matching events of one partition key. See `SierraAnyCommandExt::read_key`.
-    ///
-    /// # Errors
-    ///
-    /// Fails if an argument is invalid, the server rejects the request, or the connection fails.
-    pub fn read_key(&self, query: KeyQuery) -> Result<KeyEvents, ClientError> {
-        self.wait(self.client.read_key(query))
-    }
-
-    /// Returns the event with this id and its tags. See `SierraAnyCommandExt::eget_tagged`.
-    ///
-    /// # Errors
-    ///
-    /// Fails if an argument is invalid, the server rejects the request, or the connection fails.
-    pub fn eget_tagged(&self, event_id: Uuid) -> Result<Option<TaggedEvent>, ClientError> {
-        self.wait(self.client.eget_tagged(event_id))
-    }
-
     /// Subscribes to the matching events of some partitions. See
     /// [`SubscriptionManager::epsub_filtered`](crate::SubscriptionManager::epsub_filtered).
     ///
