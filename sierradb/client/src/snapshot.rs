@@ -4,6 +4,9 @@
 //! its metadata is the text `<version> <event id> <schema>`. The version and the id name the last event that the state
 //! includes.
 //!
+//! `Store` shares this format, but not [`load`]: it reads forwards page by page and refuses erased events, while `load`
+//! reads backwards to save a round trip, and returns them.
+//!
 //! Invariant: a load uses a snapshot only after it has found that event id at that version of the stream. So it never
 //! depends on a snapshot of events that a restore has removed. The exception is a stream that is trimmed up to and
 //! including exactly that event, whose id can no longer be read.

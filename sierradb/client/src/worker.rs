@@ -1,5 +1,8 @@
 //! The worker loop of a consumer group: reads batches, calls the application's handler, and reports the results.
 //!
+//! It cannot use the consumer of `Store`, which needs a newer server, retries a failed event instead of parking its
+//! stream, and runs the handler on another task.
+//!
 //! Invariants:
 //!
 //! - The worker acknowledges an event only after the handler has succeeded for it. It can therefore abandon a batch
