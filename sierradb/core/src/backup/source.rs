@@ -176,7 +176,7 @@ async fn read_reserved<F: Future>(
 pub(super) fn sound(bytes: &Bytes, at: usize) -> Result<FrameHeader, FrameError> {
     let bytes = bytes.get(at..).unwrap_or_default();
     let header = frame::decode_header(bytes)?;
-    Bugs::default().body(&header, bytes)?;
+    frame::checked_body(&header, bytes, Bugs::default())?;
     Ok(header)
 }
 

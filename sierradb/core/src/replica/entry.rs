@@ -107,7 +107,7 @@ impl ReplicaEntry {
             let (expected, FrameHeader { index, term, .. }) = (index, header);
             return Err(EntryError::Place { expected, index, term });
         }
-        let body = Bugs::default().body(&header, &frame)?;
+        let body = frame::checked_body(&header, &frame, Bugs::default())?;
         if usize::try_from(header.frame_len()) != Ok(frame.len()) {
             let cause = format!("got {} bytes for a frame of {}", frame.len(), header.frame_len());
             return Err(EntryError::Damaged { cause });
