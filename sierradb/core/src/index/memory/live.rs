@@ -306,6 +306,7 @@ impl LiveIndex {
 
     /// Looks up a stream by id, and returns its handle, version range and partition key. Returns `None` if it has no
     /// event in this segment.
+    #[cfg(any(test, feature = "fuzzing", feature = "recompute"))]
     pub(crate) fn stream(&self, partition: u16, stream_id: &[u8]) -> Option<StreamSpan> {
         self.streams.find(partition, stream_id).and_then(|stream| self.streams.span(stream))
     }

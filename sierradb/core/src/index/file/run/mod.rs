@@ -23,6 +23,7 @@ mod span;
 #[cfg(test)]
 mod tests;
 
+#[cfg(feature = "fuzzing")]
 pub(crate) use footer::origin;
 pub(crate) use merge::{MergeError, Output, merge};
 pub(crate) use reader::Run;
