@@ -10,7 +10,8 @@ use serde_json::Value;
 use std::path::Path;
 
 /// The optional features that programs can turn on, by package. [`CLIPPY`] must turn them on too.
-const FEATURES: [(&str, &str); 3] = [("sierradb", "fuzzing"), ("sierradb-client", "json"), ("sierradb-client", "tls")];
+const FEATURES: [(&str, &str); 3] =
+    [("sierradb", "fuzzing"), ("sierradb-client", "json"), ("sierradb-client", "tls")];
 
 /// Returns the rustdoc JSON for the library of each workspace package in `packages`.
 pub(super) fn describe_packages(root: &Path, packages: &[&str]) -> Result<Vec<Value>, Failure> {

@@ -50,7 +50,8 @@ fn parse_line(line: &str) -> Option<(usize, bool)> {
 /// Returns whether `path` is product code that the simulator can run, and not one of its checks or a fuzz entry point.
 pub(crate) fn is_measured(path: &Path) -> bool {
     let is_in = |list: &[&str]| list.iter().any(|entry| path.starts_with(entry));
-    let is_for_tests = path.with_extension("").iter().any(|it| it == "fuzzing" || it == "recompute");
+    let is_for_tests =
+        path.with_extension("").iter().any(|it| it == "fuzzing" || it == "recompute");
     is_in(&MEASURED) && !is_in(EXCLUDED) && !is_for_tests
 }
 

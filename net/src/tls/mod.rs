@@ -31,8 +31,8 @@ mod x509;
 #[cfg(not(feature = "tls"))]
 pub use absent::{TlsAcceptor, TlsConnector};
 pub use files::{Pems, TlsError, TlsFiles};
-#[cfg(feature = "tls")]
-pub use handshake::{TlsAcceptor, TlsConnector};
 #[cfg(feature = "fuzzing")]
 pub use fuzzing::parse_certificates;
+#[cfg(feature = "tls")]
+pub use handshake::{TlsAcceptor, TlsConnector};
 pub use validity::Validity;

@@ -90,4 +90,7 @@ mod write;
 #[doc(inline)]
 pub use store::Store;
 #[doc(hidden)]
-pub use {dial::{Dial, Transport}, low_level::*};
+pub use {
+    dial::{Dial, Transport},
+    low_level::*,
+};

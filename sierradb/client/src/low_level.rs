@@ -20,6 +20,10 @@ pub use crate::options::{EAppendOptions, EMAppendEvent, EWriteEvent};
 pub use crate::query::{AllQuery, KeyEvents, KeyQuery, PartitionQuery};
 pub use crate::read::EReadRequest;
 pub use crate::request::{EPScanRequest, EScanRequest, ScanStart};
+pub use crate::snapshot::{LastEvent, Loaded};
+pub use crate::subscription::{SierraMessage, Subscription, SubscriptionManager};
+pub use crate::worker::GroupEvent;
+pub use crate::write::EWriteRequest;
 pub use sierradb_protocol::command::{
     AclDryRun, AclGenPass, AclShare, CheckedHello, EAll, EAllOrdered, EErase, EErasure, EPSub,
     ERetain, EScanFields, ESub, ETrim, EraseTarget, ErasureCursor, FollowFrom, PushKind,
@@ -38,7 +42,3 @@ pub use sierradb_protocol::{
     Filter, FilterError, Key, KeyRule, ParseError, PartitionId, PartitionSelector, PartitionSet,
     Selector, StreamId, Value,
 };
-pub use crate::snapshot::{LastEvent, Loaded};
-pub use crate::subscription::{SierraMessage, Subscription, SubscriptionManager};
-pub use crate::worker::GroupEvent;
-pub use crate::write::EWriteRequest;

@@ -5,7 +5,14 @@ use std::time::Duration;
 use uuid::Uuid;
 
 use super::SierraClient;
-use crate::low_level::{AllQuery, AnyCommand, Appended, ClientError, Command, Cursor, Delivery, EAppendOptions, EErase, EMAppendEvent, ETrim, EWriteRequest, Erased, ErasureCursor, ErasurePage, Event, EventPage, FoundEvents, FoundPage, GroupBatch, GroupDefinition, GroupInfo, GroupQuery, KeyEvents, KeyQuery, LastEvent, ListedRule, Loaded, LoadedEvent, MultiAppended, ParkedStream, PartitionId, PartitionQuery, PartitionSelector, RetentionEstimate, RetentionRule, SierraAnyCommandExt, SierraAsyncClientExt, StreamInfo, StreamPage, TagPage, TaggedEvent, Value, Written};
+use crate::low_level::{
+    AllQuery, AnyCommand, Appended, ClientError, Command, Cursor, Delivery, EAppendOptions, EErase,
+    EMAppendEvent, ETrim, EWriteRequest, Erased, ErasureCursor, ErasurePage, Event, EventPage,
+    FoundEvents, FoundPage, GroupBatch, GroupDefinition, GroupInfo, GroupQuery, KeyEvents,
+    KeyQuery, LastEvent, ListedRule, Loaded, LoadedEvent, MultiAppended, ParkedStream, PartitionId,
+    PartitionQuery, PartitionSelector, RetentionEstimate, RetentionRule, SierraAnyCommandExt,
+    SierraAsyncClientExt, StreamInfo, StreamPage, TagPage, TaggedEvent, Value, Written,
+};
 
 /// Defines blocking forms of the methods of a trait. Each returns its reply or a [`ClientError`].
 macro_rules! blocking_methods {

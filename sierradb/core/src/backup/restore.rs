@@ -119,7 +119,13 @@ impl Restored {
 ///
 /// # Errors
 /// Fails with a [`BackupError`]. The restore can then be retried, and a partial restore never opens as a database.
-pub async fn restore_from(io: &Io, from: Location<'_>, dir: &Path, options: RestoreOptions, on_report: OnReport<'_>) -> Result<Restored, BackupError> {
+pub async fn restore_from(
+    io: &Io,
+    from: Location<'_>,
+    dir: &Path,
+    options: RestoreOptions,
+    on_report: OnReport<'_>,
+) -> Result<Restored, BackupError> {
     restore_split(io, from, dir, options, None, on_report).await
 }
 

@@ -6,26 +6,53 @@ use std::path::Path;
 use sierradb_io::Io;
 
 use super::report::only_copying;
-use super::{BackedUp, BackupError, BackupOptions, Location, Moment, OnProgress, OnReport, Origin, Pace, RestoreOptions, Restored, back_up_to, restore_from};
+use super::{
+    BackedUp, BackupError, BackupOptions, Location, Moment, OnProgress, OnReport, Origin, Pace,
+    RestoreOptions, Restored, back_up_to, restore_from,
+};
 
 /// Calls [`back_up_to`] for a directory, keeps all snapshots, and reports only the progress of copying.
-pub async fn back_up(io: &Io, origin: &mut impl Origin, dir: &Path, pace: Pace, on_progress: OnProgress<'_>) -> Result<BackedUp, BackupError> {
+pub async fn back_up(
+    io: &Io,
+    origin: &mut impl Origin,
+    dir: &Path,
+    pace: Pace,
+    on_progress: OnProgress<'_>,
+) -> Result<BackedUp, BackupError> {
     back_up_with(io, origin, dir, pace, &mut only_copying(on_progress)).await
 }
 
 /// Calls [`back_up_to`] for a directory, and keeps all snapshots.
-pub async fn back_up_with(io: &Io, origin: &mut impl Origin, dir: &Path, pace: Pace, on_report: OnReport<'_>) -> Result<BackedUp, BackupError> {
+pub async fn back_up_with(
+    io: &Io,
+    origin: &mut impl Origin,
+    dir: &Path,
+    pace: Pace,
+    on_report: OnReport<'_>,
+) -> Result<BackedUp, BackupError> {
     let options = BackupOptions { pace, keep: None };
     back_up_to(io, origin, Location::Directory(dir), options, on_report).await
 }
 
 /// Calls [`restore_from`] for a directory, reports only the progress of copying, and returns the restored snapshot.
-pub async fn restore(io: &Io, from: &Path, dir: &Path, until_ms: Option<u64>, on_progress: OnProgress<'_>) -> Result<Moment, BackupError> {
+pub async fn restore(
+    io: &Io,
+    from: &Path,
+    dir: &Path,
+    until_ms: Option<u64>,
+    on_progress: OnProgress<'_>,
+) -> Result<Moment, BackupError> {
     let options = RestoreOptions { until_ms, ..RestoreOptions::default() };
     Ok(restore_with(io, from, dir, options, &mut only_copying(on_progress)).await?.moment)
 }
 
 /// Calls [`restore_from`] for a directory.
-pub async fn restore_with(io: &Io, from: &Path, dir: &Path, options: RestoreOptions, on_report: OnReport<'_>) -> Result<Restored, BackupError> {
+pub async fn restore_with(
+    io: &Io,
+    from: &Path,
+    dir: &Path,
+    options: RestoreOptions,
+    on_report: OnReport<'_>,
+) -> Result<Restored, BackupError> {
     restore_from(io, Location::Directory(from), dir, options, on_report).await
 }

@@ -542,7 +542,8 @@ impl SegmentSet {
     fn decode(&self, file: &DataFile, bytes: Bytes, offset: u64) -> Result<ReadFrame, FrameError> {
         let header = frame::decode_header_with(&bytes, self.bugs.frame)?;
         if !is_large(&header) {
-            return frame::decode_body_with(header, bytes, offset, self.bugs.frame).map(ReadFrame::Plain);
+            return frame::decode_body_with(header, bytes, offset, self.bugs.frame)
+                .map(ReadFrame::Plain);
         }
         if let Some(opened) = file.data.opened(offset, &header) {
             return Ok(ReadFrame::Opened(opened));

@@ -12,7 +12,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
-use sierradb_io::{File, Shutdown, mutant, site, cold_sort_by_key};
+use sierradb_io::{File, Shutdown, cold_sort_by_key, mutant, site};
 
 use super::indexes::{Indexes, report};
 use crate::base::knobs::MERGE_SYNC_BYTES;

@@ -6,7 +6,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use sierradb_io::{DiskError, Entry, File, Io, OpenOptions, mutant, site, cold_sort_by_key};
+use sierradb_io::{DiskError, Entry, File, Io, OpenOptions, cold_sort_by_key, mutant, site};
 
 use super::verdict::{Later, Scene, Verdict, judge, max_frame_len};
 use crate::base::limits::{START_READ_ATTEMPTS, START_READ_PAUSE};

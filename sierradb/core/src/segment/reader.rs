@@ -128,7 +128,8 @@ impl FrameReader {
         if bytes.len() < FRAME_HEADER_LEN {
             return Ok(None);
         }
-        let header = frame::decode_header_with(bytes, self.bugs).map_err(|cause| self.bad(cause.into()))?;
+        let header =
+            frame::decode_header_with(bytes, self.bugs).map_err(|cause| self.bad(cause.into()))?;
         if usize::try_from(header.frame_len()).map_or(true, |len| bytes.len() < len) {
             return Ok(None);
         }

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use sierradb_io::{DiskErrorKind, Io, site, cold_sort_by_key};
+use sierradb_io::{DiskErrorKind, Io, cold_sort_by_key, site};
 
 use super::bucket::BucketCheck;
 use super::report::{

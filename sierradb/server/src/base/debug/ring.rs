@@ -14,7 +14,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::{Bytes, BytesMut};
 use serde_json::Value as Json;
-use sierradb_io::{DiskError, DiskErrorKind, File, Io, OpenOptions, Shutdown, Task, TaskName, cold_sort_by_key};
+use sierradb_io::{
+    DiskError, DiskErrorKind, File, Io, OpenOptions, Shutdown, Task, TaskName, cold_sort_by_key,
+};
 use tokio::sync::Notify;
 
 use crate::base::limits::{

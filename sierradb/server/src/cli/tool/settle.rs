@@ -131,7 +131,9 @@ impl<'a> Settler<'a> {
                     if !first.is_ordered() && (!is_sorted || idle_rounds == 0) =>
                 {
                     is_sorted = true;
-                    cold_sort_by_key(&mut left, |(append, _)| append.lines.first().and_then(|it| it.version));
+                    cold_sort_by_key(&mut left, |(append, _)| {
+                        append.lines.first().and_then(|it| it.version)
+                    });
                     None
                 }
                 Verdict::Misplaced { line, cause } => {

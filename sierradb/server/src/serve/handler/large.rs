@@ -118,10 +118,14 @@ impl Begun {
         }
         match (result, answer) {
             (Ok(result), Answer::Many(streams)) => {
-                offload_blocking(&shared.io, move || Reply::appended_long(result, &streams, dialect)).await
+                offload_blocking(&shared.io, move || {
+                    Reply::appended_long(result, &streams, dialect)
+                })
+                .await
             }
             (Ok(result), Answer::Written(streams)) => {
-                offload_blocking(&shared.io, move || Reply::written_long(result, &streams, dialect)).await
+                offload_blocking(&shared.io, move || Reply::written_long(result, &streams, dialect))
+                    .await
             }
             (Ok(result), Answer::Positioned(write)) => {
                 let position = write.find(&result).await;

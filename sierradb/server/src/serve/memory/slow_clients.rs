@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use sierradb_io::{Mono, site, cold_sort_by_key};
+use sierradb_io::{Mono, cold_sort_by_key, site};
 
 use crate::base::clients::{Client, Filter};
 use crate::base::limits::{OUTPUT_PATIENCE, UPLOAD_PATIENCE};

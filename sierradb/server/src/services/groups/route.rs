@@ -8,7 +8,7 @@ use futures_util::StreamExt;
 use futures_util::future::try_join_all;
 use futures_util::stream::FuturesUnordered;
 use sierradb::Feature;
-use sierradb_io::{Mono, NodeId, Shutdown, mutant, site, cold_sort_by_key};
+use sierradb_io::{Mono, NodeId, Shutdown, cold_sort_by_key, mutant, site};
 use sierradb_net::Dialect;
 use sierradb_protocol::command::{AnyCommand, EGroup, GroupRead};
 use sierradb_protocol::reply::{FailingEvent, GroupInfo, GroupPartition, ParkedStream};

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 
 use futures_util::future::join_all;
 use sierradb::{ReadError, ReadRange, Search};
-use sierradb_io::{NodeId, mutant, cold_sort_by_key};
+use sierradb_io::{NodeId, cold_sort_by_key, mutant};
 use sierradb_protocol::command::ErasureCursor;
 use sierradb_protocol::limits::ERASE_IDS_MAX;
 use sierradb_protocol::reply::TagPage;

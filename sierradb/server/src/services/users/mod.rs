@@ -36,4 +36,8 @@ pub(crate) use registry::Users;
 pub(crate) use sources::{Change, Edit};
 pub(crate) use user::{Access, User, find_category};
 #[cfg(any(test, feature = "fuzzing"))]
-pub use {fuzzing::check_rules, notes::fuzzing::check_user_notes, sources::fuzzing::{UsersInput, check_users_file}};
+pub use {
+    fuzzing::check_rules,
+    notes::fuzzing::check_user_notes,
+    sources::fuzzing::{UsersInput, check_users_file},
+};

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use sierradb_io::{Io, mutant, cold_sort_by_key};
+use sierradb_io::{Io, cold_sort_by_key, mutant};
 use sierradb_protocol::command::{ALL_CATEGORIES, Entry};
 use sierradb_protocol::{Quoted, glob_matches_exactly};
 
