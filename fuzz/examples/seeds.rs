@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use sierradb::codecs::{sample_compacted, sample_redactions, sample_removal_formats};
 use sierradb::{Database, DatabaseOptions, ExpectedVersion, NewEvent, StreamId, Transaction};
-use sierradb_cluster::codecs::sample_messages;
+use sierradb_cluster::fuzzing::sample_messages;
 use sierradb_fuzz::pack_index;
 use sierradb_io::sim::{SimHost, run};
 use sierradb_protocol::id::default_partition_key;

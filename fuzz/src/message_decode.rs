@@ -1,6 +1,6 @@
 //! Fuzzes the decoding of messages and requests between nodes.
 
-use sierradb_cluster::codecs::{decode_replica_messages, decode_request};
+use sierradb_cluster::fuzzing::{decode_replica_messages, decode_request};
 
 /// Decodes the input as replica messages and as a request.
 ///

@@ -1,7 +1,7 @@
 //! Fuzzes the decoders for a data directory's cluster record, the node table, and the welcome message to a joining
 //! node.
 
-use sierradb_cluster::codecs::{decode_record, decode_table, decode_welcome};
+use sierradb_cluster::fuzzing::{decode_record, decode_table, decode_welcome};
 
 /// Decodes the input as a cluster record, a node table and a welcome message, and again as a record with a valid
 /// checksum line.

@@ -12,10 +12,10 @@ use sierradb::backup::{BackupError, Frames, LogPlace, Moment, Origin};
 use sierradb::{Feature, PartitionId, ReadError};
 use sierradb_io::{Class, NodeId, mutant, site};
 
-use crate::limits::{CALL_TIMEOUT, HOLD_TIMEOUT, HOLDS};
+use crate::base::limits::{CALL_TIMEOUT, HOLD_TIMEOUT, HOLDS};
 use crate::message::rpc::{Content, Envelope};
-use crate::node::{Node, Shared};
-use crate::rpc::calls::CallId;
+use crate::node::handle::{Node, Shared};
+use crate::peers::calls::CallId;
 
 impl Origin for Node {
     async fn moment(&mut self) -> Result<Moment, BackupError> {

@@ -11,7 +11,7 @@ use std::task::{Context, Poll, Waker};
 use sierradb::{AppendError, AppendResult, Arrival, PartitionId, Transaction};
 use uuid::Uuid;
 
-use crate::knobs::{PARCEL_APPENDS, PARCEL_BYTES};
+use crate::base::knobs::{PARCEL_APPENDS, PARCEL_BYTES};
 use crate::message::filter::conditions_bytes;
 
 pub(crate) type Answer = Result<AppendResult, AppendError>;

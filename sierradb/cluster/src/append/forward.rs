@@ -25,12 +25,12 @@ use tokio::sync::oneshot;
 
 use crate::append::batch::{Answer, Answers, AppendBatch};
 use crate::append::queue::QueueSlot;
-use crate::limits::{CALL_TIMEOUT, LEADER_WAIT};
+use crate::base::limits::{CALL_TIMEOUT, LEADER_WAIT};
 use crate::message::rpc::{Appended, Content, Refused};
 use crate::message::transactions::{self, DraftError};
-use crate::node::{Node, Shared};
+use crate::node::handle::{Node, Shared};
+use crate::peers::calls::{CallId, Calls};
 use crate::replication::handle::ReplicaHandle;
-use crate::rpc::calls::{CallId, Calls};
 
 /// A batch that is being forwarded, with its retry state.
 pub(crate) struct ForwardedAppend {

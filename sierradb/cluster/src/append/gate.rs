@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use sierradb_io::{Io, Mono, site};
 use tokio::sync::Notify;
 
-use crate::limits::HOLD_TIMEOUT;
+use crate::base::limits::HOLD_TIMEOUT;
 
 /// Pauses new appends while it is closed. It is open by default.
 #[derive(Default)]

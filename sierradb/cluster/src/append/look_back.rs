@@ -16,10 +16,10 @@ use sierradb_io::{NodeId, mutant, site};
 
 use crate::append::batch::Mark;
 use crate::append::forward::ForwardedAppend;
-use crate::limits::CALL_TIMEOUT;
+use crate::base::limits::CALL_TIMEOUT;
 use crate::message::rpc::Content;
-use crate::node::Shared;
-use crate::rpc::calls::CallId;
+use crate::node::handle::Shared;
+use crate::peers::calls::CallId;
 
 impl Shared {
     /// Asks `leader` which appends are stored, and fails each unstored append of `forwarded` that a later append has

@@ -21,7 +21,7 @@ use sierradb_io::NodeId;
 use tokio::sync::Notify;
 
 use crate::append::batch::{AppendBatch, Claim, Mark};
-use crate::limits::MARKS_BEHIND;
+use crate::base::limits::MARKS_BEHIND;
 
 /// The ordered queue of one bucket's append batches that are still waiting for results.
 #[derive(Default)]

@@ -19,13 +19,13 @@ use sierradb::note::{self, NoteStream};
 use sierradb::{AppendError, ExpectedVersion, Feature, Features, ReadRange};
 use sierradb_io::{NodeId, mutant, site};
 
-use super::ids::index_of;
-use super::table::Row;
-use super::trust::{FEATURE_UNSUPPORTED, Greeting, NOT_NOTED};
-use crate::limits::{CALL_TIMEOUT, ENABLE_ATTEMPTS};
+use crate::base::ids::index_of;
+use crate::base::limits::{CALL_TIMEOUT, ENABLE_ATTEMPTS};
 use crate::message::rpc::Content;
-use crate::node::{Node, Shared};
-use crate::rpc::calls::CallId;
+use crate::node::handle::{Node, Shared};
+use crate::peers::calls::CallId;
+use crate::peers::trust::{FEATURE_UNSUPPORTED, Greeting, NOT_NOTED};
+use crate::topology::table::Row;
 
 /// Why a feature could not be enabled.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -47,7 +47,7 @@ pub enum EnableError {
 
 impl Greeting {
     /// Returns the names of the features that the sender of this greeting has enabled.
-    pub(super) fn enabled(&self) -> impl Iterator<Item = &str> {
+    pub(crate) fn enabled(&self) -> impl Iterator<Item = &str> {
         self.extras.iter().flat_map(|extras| &extras.enabled).map(String::as_str)
     }
 

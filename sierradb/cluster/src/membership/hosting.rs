@@ -6,12 +6,12 @@ use std::sync::Arc;
 use sierradb::replica::Membership;
 use sierradb_io::{mutant, site};
 
-use super::gossip::Leader;
-use super::ids::{has_part, is_removed, node_of};
-use super::table::NodeState;
-use crate::limits::{HOST_AGAIN, MAX_COPIES};
-use crate::node::Shared;
+use crate::base::ids::{has_part, is_removed, node_of};
+use crate::base::limits::{HOST_AGAIN, MAX_COPIES};
+use crate::node::handle::Shared;
+use crate::peers::gossip::Leader;
 use crate::replication::handle::ReplicaHandle;
+use crate::topology::table::NodeState;
 
 impl Shared {
     /// Creates and deletes local replicas whenever a report arrives, until shutdown.

@@ -16,28 +16,9 @@
 //! - Node numbers and replica [`ids`] are never reused.
 //! - A node whose directory was emptied, or is detectably an older copy, is refused.
 
-pub(crate) mod access;
-pub(crate) mod balance;
-pub(crate) mod bootstrap;
 pub(crate) mod features;
-pub(crate) mod gossip;
-pub(crate) mod handover;
-pub(crate) mod hosting;
-pub(crate) mod ids;
-pub(crate) mod key_rule;
-mod leaders;
-pub(crate) mod overview;
-pub(crate) mod placement;
-pub(crate) mod plan;
-pub(crate) mod rebalance;
+mod hosting;
 pub(crate) mod reconcile;
-pub(crate) mod record;
 pub(crate) mod registry;
-pub(crate) mod space;
-pub(crate) mod spread;
-mod starvation;
-pub(crate) mod table;
-pub(crate) mod trust;
-pub(crate) mod welcome;
-pub(crate) mod zone;
-pub(crate) mod zoning;
+mod space;
+mod zoning;

@@ -1,4 +1,4 @@
-//! The task that takes the [next step](super::plan) for each bucket that this node leads, and reports the state of the
+//! The task that takes the [next step](crate::topology::plan) for each bucket that this node leads, and reports the state of the
 //! local replicas to all nodes. Nodes without a replica of a bucket learn its leader from these reports.
 
 use std::collections::BTreeMap;
@@ -9,18 +9,18 @@ use futures_util::stream::FuturesUnordered;
 use sierradb::replica::Membership;
 use sierradb_io::{LinkEpoch, Mono, NodeId, mutant, mutant_flag, site};
 
-use super::gossip::Reports;
-use super::ids::{index_of, node_of};
-use super::plan::{Bugs, Situation, Step, Verdict};
 use super::registry::Layout;
-use super::table::NodeState;
-use crate::limits::{RECONCILE_LOOK, REPORT_AGAIN};
+use crate::base::ids::{index_of, node_of};
+use crate::base::limits::{RECONCILE_LOOK, REPORT_AGAIN};
 use crate::message::report::{Held, Lead, Movement, Report, Stage};
 use crate::message::rpc::Content;
-use crate::node::Shared;
+use crate::node::handle::Shared;
+use crate::peers::calls::CallId;
+use crate::peers::gossip::Reports;
 use crate::replica::{Progress, Proposal};
 use crate::replication::handle::ReplicaHandle;
-use crate::rpc::calls::CallId;
+use crate::topology::plan::{Bugs, Situation, Step, Verdict};
+use crate::topology::table::NodeState;
 
 /// The state of the reconciliation task.
 struct Reconciler {

@@ -1,4 +1,4 @@
-//! Changes the node [table](super::table). Any node forwards a change to the leader of bucket 0, which appends it to
+//! Changes the node [table](crate::topology::table). Any node forwards a change to the leader of bucket 0, which appends it to
 //! its log. That leader also makes the automatic changes: it activates new and returning nodes, marks absent ones as
 //! gone, and forgets removed ones.
 
@@ -10,18 +10,18 @@ use sierradb::replica::ReplicaEntry;
 use sierradb_io::{Mono, NodeId, mutant, site};
 use uuid::Uuid;
 
-use super::ids::{has_part, index_of, node_of};
-use super::plan::repeated;
-use super::table::{AmendError, Amendment, NodeState, Row, Table};
-use super::welcome::Welcome;
-use crate::limits::{
+use crate::base::ids::{has_part, index_of, node_of};
+use crate::base::limits::{
     AMEND_AGAIN, AMEND_TIMEOUT, ARRIVAL_WAIT, CALL_TIMEOUT, JOIN_PATIENCE, LEADER_WAIT,
     RECONCILE_LOOK,
 };
 use crate::message::rpc::Content;
-use crate::node::{Node, Shared};
+use crate::message::welcome::Welcome;
+use crate::node::handle::{Node, Shared};
+use crate::peers::calls::CallId;
 use crate::replica::Proposal;
-use crate::rpc::calls::CallId;
+use crate::topology::plan::repeated;
+use crate::topology::table::{AmendError, Amendment, NodeState, Row, Table};
 
 /// The bucket whose log stores the node table.
 const TABLE_BUCKET: u16 = 0;

@@ -10,12 +10,12 @@ use sierradb::note::NoteStream;
 use sierradb::{AppendError, ReadError, ReadRange};
 use sierradb_io::{NodeId, site};
 
-use super::gossip::Reports;
-use super::ids::node_of;
-use crate::knobs::PREVIEW_NOTES;
-use crate::limits::PREVIEW_INTERVAL;
+use crate::base::ids::node_of;
+use crate::base::knobs::PREVIEW_NOTES;
+use crate::base::limits::PREVIEW_INTERVAL;
 use crate::message::report::DiskTrouble;
-use crate::node::{Node, Shared};
+use crate::node::handle::{Node, Shared};
+use crate::peers::gossip::Reports;
 use crate::replication::handle::ReplicaHandle;
 
 impl Node {

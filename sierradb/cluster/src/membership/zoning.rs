@@ -13,10 +13,10 @@ use sierradb::Feature;
 use sierradb_io::{NodeId, mutant};
 
 use super::features::EnableError;
-use super::table::{AmendError, Row, Table};
-use super::zone::{Zone, Zones};
-use crate::limits::{AMEND_TIMEOUT, CALL_TIMEOUT};
-use crate::node::Node;
+use crate::base::limits::{AMEND_TIMEOUT, CALL_TIMEOUT};
+use crate::node::handle::Node;
+use crate::topology::table::{AmendError, Row, Table};
+use crate::topology::zone::{Zone, Zones};
 
 /// Why the zones could not be recorded.
 #[derive(Debug, thiserror::Error)]

@@ -9,9 +9,11 @@
 //! - Releases interoperate: new fields go at the end of a message, and new kinds of message are sent only to peers whose
 //!   greeting shows that they understand them.
 
+pub(crate) mod access;
 pub(crate) mod filter;
 pub(crate) mod raft;
 pub(crate) mod read;
 pub(crate) mod report;
 pub(crate) mod rpc;
 pub(crate) mod transactions;
+pub(crate) mod welcome;

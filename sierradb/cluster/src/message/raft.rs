@@ -19,8 +19,8 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use raft::eraftpb::{Entry, Message, MessageType};
 use sierradb::replica::{EntryError, ReplicaEntry};
 
-use crate::limits::MAX_CONTEXT_BYTES;
-use crate::replication::log_storage::{into_raft, to_raft};
+use crate::base::limits::MAX_CONTEXT_BYTES;
+use crate::replica::log_storage::{into_raft, to_raft};
 
 /// The size of an encoded Raft message's fixed header, which precedes the `context` field.
 const FIXED_BYTES: usize = 67;

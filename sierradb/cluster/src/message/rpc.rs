@@ -17,9 +17,9 @@ use super::filter::WireConditions;
 use super::read::{Question, ReadReply};
 use super::report::Report;
 use crate::append::batch::Mark;
-use crate::membership::table::{AmendError, Amendment, Table};
-use crate::membership::trust::{Greeting, if_there};
-use crate::membership::zone::Zones;
+use crate::peers::trust::{Greeting, if_there};
+use crate::topology::table::{AmendError, Amendment, Table};
+use crate::topology::zone::Zones;
 
 /// A request, or the answer to one.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]

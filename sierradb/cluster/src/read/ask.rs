@@ -11,13 +11,13 @@ use sierradb_io::{NodeId, mutant, site};
 use tokio::sync::oneshot;
 use uuid::Uuid;
 
-use crate::limits::{CALL_TIMEOUT, LEADER_WAIT};
+use crate::base::limits::{CALL_TIMEOUT, LEADER_WAIT};
 use crate::message::read::{Question, ReadReply};
 use crate::message::rpc::Content;
-use crate::node::{Node, Shared};
+use crate::node::handle::{Node, Shared};
+use crate::peers::calls::CallId;
 use crate::read::large::SMALL_REPLY_BYTES;
 use crate::read::{filtered, pieces};
-use crate::rpc::calls::CallId;
 
 impl Node {
     /// A linearizable [`Database::read_event`](sierradb::Database::read_event).

@@ -9,11 +9,11 @@ use sierradb::{
 use sierradb_io::site;
 
 use super::ask::nowhere;
-use crate::knobs::{UNFILTERED_BYTES, UNFILTERED_EVENTS};
-use crate::limits::{READ_WITHIN, SLOW_SEARCH_EVENTS};
+use crate::base::knobs::{UNFILTERED_BYTES, UNFILTERED_EVENTS};
+use crate::base::limits::{READ_WITHIN, SLOW_SEARCH_EVENTS};
 use crate::message::filter::WireSearch;
 use crate::message::read::{Question, Range, ReadReply};
-use crate::node::{Node, Shared};
+use crate::node::handle::{Node, Shared};
 
 impl Node {
     /// A linearizable [`Database::search`](sierradb::Database::search). `Matches::append_times_ns` holds zeros if the

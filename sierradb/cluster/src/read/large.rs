@@ -12,7 +12,7 @@ use sierradb_io::{Mono, NodeId};
 use tokio::sync::OwnedSemaphorePermit;
 
 use crate::message::read::{Question, ReadReply};
-use crate::node::Shared;
+use crate::node::handle::Shared;
 
 /// A reply with more bytes of events needs a slot.
 pub(crate) const SMALL_REPLY_BYTES: usize = 1 << 20;

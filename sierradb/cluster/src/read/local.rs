@@ -16,8 +16,8 @@ use futures_util::future::join_all;
 use sierradb::{PartitionId, ReadError};
 use sierradb_io::{Mono, mutant, site};
 
-use crate::limits::{LOCAL_READ_AGE, LOCAL_READ_RENEWAL};
-use crate::node::{Node, Shared};
+use crate::base::limits::{LOCAL_READ_AGE, LOCAL_READ_RENEWAL};
+use crate::node::handle::{Node, Shared};
 use crate::replication::handle::ReplicaHandle;
 
 /// The times that decide whether a replica may serve local reads.

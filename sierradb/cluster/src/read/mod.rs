@@ -12,14 +12,13 @@
 //! Only [`local`] reads may lag.
 
 pub(crate) mod ask;
-pub(crate) mod committed;
 pub(crate) mod demand;
 mod filtered;
 pub(crate) mod large;
 pub(crate) mod local;
 pub(crate) mod ordered;
 pub(crate) mod permits;
-pub(crate) mod pieces;
+mod pieces;
 mod removed;
 mod same_id;
 pub(crate) mod watermarks;

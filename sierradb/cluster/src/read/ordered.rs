@@ -14,11 +14,11 @@ use sierradb::{ClosedBucket, Horizon, PartitionId, ReadError, ReadRange, TimedEv
 use sierradb_io::{NodeId, site};
 
 use super::ask::nowhere;
-use crate::limits::{CALL_TIMEOUT, LEADER_WAIT};
+use crate::base::limits::{CALL_TIMEOUT, LEADER_WAIT};
 use crate::message::read::{Question, ReadReply};
 use crate::message::rpc::Content;
-use crate::node::{Node, Shared};
-use crate::rpc::calls::CallId;
+use crate::node::handle::{Node, Shared};
+use crate::peers::calls::CallId;
 
 impl Node {
     /// Returns the upper bound for an ordered read: the append time of the newest committed event, after every bucket

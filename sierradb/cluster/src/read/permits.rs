@@ -7,7 +7,7 @@ use sierradb_io::{Mono, NodeId};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::large::LARGE_REPLIES_PER_PEER;
-use crate::knobs::{OPEN_READS_PER_BUCKET, OPEN_READS_PER_PEER};
+use crate::base::knobs::{OPEN_READS_PER_BUCKET, OPEN_READS_PER_PEER};
 
 /// The reads that share a limit. Each read counts for its bucket and for one of the next two.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

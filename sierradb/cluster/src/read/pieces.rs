@@ -4,8 +4,8 @@
 use sierradb::{Direction, EventBatch, EventRecord, ReadError, ReadRange};
 use sierradb_io::{Io, site};
 
-use crate::knobs::PIECE_EVENTS;
-use crate::limits::{PIECE_QUICK, READ_WITHIN};
+use crate::base::knobs::PIECE_EVENTS;
+use crate::base::limits::{PIECE_QUICK, READ_WITHIN};
 
 /// Reads `range` in chunks until it is complete or `READ_WITHIN` has passed. `place` returns an event's position in the
 /// range.

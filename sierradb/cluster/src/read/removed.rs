@@ -8,7 +8,7 @@ use sierradb::{EventVisitor, Feature, PartitionId, ReadError, ReadRange, Subject
 use sierradb_io::mutant;
 
 use crate::message::read::Question;
-use crate::node::{Node, Shared};
+use crate::node::handle::{Node, Shared};
 
 impl Node {
     /// Fetches and remembers how many notes (internal log records, including erasures and trims) a bucket has

@@ -9,7 +9,7 @@ use sierradb::{EventBatch, EventPlace, EventRecord, PartitionId, ReadError};
 use uuid::Uuid;
 
 use crate::message::read::Question;
-use crate::node::{Node, Shared};
+use crate::node::handle::{Node, Shared};
 
 impl Node {
     /// A linearizable [`Database::locate_events`](sierradb::Database::locate_events).

@@ -11,11 +11,11 @@ use sierradb_io::{NodeId, mutant, site};
 use tokio::sync::Notify;
 
 use super::demand::{Demand, DemandGuard};
-use crate::limits::{CALL_TIMEOUT, LEADER_WAIT, WATCH_TIMEOUT};
+use crate::base::limits::{CALL_TIMEOUT, LEADER_WAIT, WATCH_TIMEOUT};
 use crate::message::rpc::Content;
-use crate::node::{Node, Shared};
+use crate::node::handle::{Node, Shared};
+use crate::peers::calls::CallId;
 use crate::replication::handle::{ReplicaHandle, Status};
-use crate::rpc::calls::CallId;
 
 /// The first protocol version in which a `Watch` without known watermarks is answered at once.
 const IMMEDIATE_SINCE_PROTOCOL: u32 = 2;

@@ -8,13 +8,13 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use sierradb_io::Mono;
 
-use crate::limits::{REPORT_AGAIN, REPORT_STALE};
-use crate::membership::ids::index_of;
+use crate::base::ids::index_of;
+use crate::base::limits::{REPORT_AGAIN, REPORT_STALE};
 use crate::message::report::Stage;
 use crate::message::rpc::{Content, RepairCall};
-use crate::node::{Node, Shared};
+use crate::node::handle::{Node, Shared};
+use crate::peers::calls::CallId;
 use crate::replication::handle::ReplicaHandle;
-use crate::rpc::calls::CallId;
 
 /// The latest reason why each bucket cannot be copied, with the time when it was reported.
 #[derive(Default)]

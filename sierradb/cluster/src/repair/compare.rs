@@ -8,7 +8,7 @@ use std::ops::RangeInclusive;
 
 use sierradb::replica::{Fingerprint, ReplicaLog};
 
-use crate::knobs::COMPARED_ENTRIES;
+use crate::base::knobs::COMPARED_ENTRIES;
 
 /// A source of entry fingerprints for comparing logs: a local log, or a log on another node.
 pub(crate) trait Fingerprints: Sync {

@@ -18,18 +18,18 @@ use sierradb::replica::Fingerprint;
 use sierradb_io::{Io, Mono, NodeId, mutant, site};
 
 use super::compare::{Comparison, Fingerprints, Pair};
-use crate::knobs::COMPARED_ENTRIES;
-use crate::limits::{
+use crate::base::ids::{index_of, node_of};
+use crate::base::knobs::COMPARED_ENTRIES;
+use crate::base::limits::{
     CALL_TIMEOUT, COMPARE_ANSWER_WAITS, COMPARE_TIMEOUT, DISPUTE_AGAIN, LEADER_WAIT,
     UNVERIFIED_WAIT,
 };
-use crate::membership::ids::{index_of, node_of};
 use crate::message::rpc::{Authority, Content, LogSample, RepairCall};
-use crate::node::{Node, Shared};
+use crate::node::handle::{Node, Shared};
+use crate::peers::calls::CallId;
 use crate::replica::Leadership;
 use crate::replication::handle::{ReplicaHandle, Status};
 use crate::replication::leader_check::{Checked, Verification};
-use crate::rpc::calls::CallId;
 
 /// The index of the first entry of any log.
 const FIRST_INDEX: u64 = 2;

@@ -6,12 +6,12 @@ use sierradb::replica::{Mender, ReplicaEntry};
 use sierradb_io::{NodeId, Shutdown, TaskName, mutant};
 use tokio::sync::oneshot;
 
-use crate::limits::{CALL_TIMEOUT, MEND_AGAIN, MEND_ATTEMPTS};
-use crate::membership::ids::node_of;
+use crate::base::ids::node_of;
+use crate::base::limits::{CALL_TIMEOUT, MEND_AGAIN, MEND_ATTEMPTS};
 use crate::message::rpc::{Content, EntryParts};
-use crate::node::Shared;
+use crate::node::handle::Shared;
+use crate::peers::calls::CallId;
 use crate::replication::handle::ReplicaHandle;
-use crate::rpc::calls::CallId;
 
 impl Shared {
     /// Repairs the corrupt entries that reads detect, using copies from other nodes. Runs until the future is dropped.

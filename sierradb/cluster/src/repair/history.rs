@@ -11,10 +11,10 @@ use futures_util::future::join_all;
 use sierradb::backup::Fork;
 use sierradb_io::{Io, NodeId, TaskName};
 
-use crate::limits::{CALL_TIMEOUT, HISTORY_AGAIN, LEADER_WAIT};
+use crate::base::limits::{CALL_TIMEOUT, HISTORY_AGAIN, LEADER_WAIT};
 use crate::message::rpc::{Content, RepairCall};
-use crate::node::{Node, Shared};
-use crate::rpc::calls::CallId;
+use crate::node::handle::{Node, Shared};
+use crate::peers::calls::CallId;
 
 /// The cached file `history`, which describes the database that this one was restored or recovered from.
 pub(crate) struct History {

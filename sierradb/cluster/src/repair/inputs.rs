@@ -10,8 +10,8 @@ use sierradb_io::{Io, NodeId};
 
 use super::compare::{Comparison, Pair};
 use super::new_quorum::RecoveryError;
-use crate::membership::ids::{index_of, node_of};
-use crate::membership::record::Record;
+use crate::base::ids::{index_of, node_of};
+use crate::peers::record::Record;
 
 /// An open data directory of a node that is stopped.
 pub(super) struct Input {

@@ -8,7 +8,7 @@ use sierradb::replica::{LogStart, Mender, ReplicaEntry, ReplicaLog};
 
 use super::inputs::{Input, term_of};
 use super::new_quorum::RecoveryError;
-use crate::knobs::FETCH_BYTES;
+use crate::base::knobs::FETCH_BYTES;
 
 /// The corruption in the directory that is recovered, with one item for each segment that has any.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]

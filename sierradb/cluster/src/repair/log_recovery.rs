@@ -11,12 +11,12 @@ use sierradb::replica::{LogStart, Order, ReplicaEntry, Standing};
 use sierradb_io::{mutant, site};
 use tokio::sync::oneshot;
 
-use crate::knobs::FETCH_BYTES;
-use crate::limits::{CALL_TIMEOUT, REFILL_AGAIN};
+use crate::base::knobs::FETCH_BYTES;
+use crate::base::limits::{CALL_TIMEOUT, REFILL_AGAIN};
 use crate::message::rpc::{Content, Refill};
-use crate::node::Shared;
+use crate::node::handle::Shared;
+use crate::peers::calls::CallId;
 use crate::replication::handle::ReplicaHandle;
-use crate::rpc::calls::CallId;
 
 /// The entries of a leader's log that are not applied yet.
 pub(crate) struct OpenEntries {

@@ -4,9 +4,9 @@
 //! determines each replica's progress from scratch, so the replica asks the leader to transfer leadership to another
 //! voter.
 
-use crate::limits::MEND_AGAIN;
-use crate::membership::ids::node_of;
-use crate::node::Shared;
+use crate::base::ids::node_of;
+use crate::base::limits::MEND_AGAIN;
+use crate::node::handle::Shared;
 use crate::replication::handle::ReplicaHandle;
 
 impl Shared {

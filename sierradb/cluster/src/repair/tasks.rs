@@ -10,9 +10,9 @@ use super::blockage::Blockages;
 use super::divergence::{self, Verified};
 use super::history::{self, History};
 use crate::message::rpc::{Content, RepairCall};
-use crate::node::Shared;
+use crate::node::handle::Shared;
+use crate::peers::calls::{CallId, Reply};
 use crate::replication::handle::ReplicaHandle;
-use crate::rpc::calls::{CallId, Reply};
 
 /// The node-wide state of the repair modules.
 pub(crate) struct Repairs {

@@ -5,7 +5,7 @@
 //!    no appends from the proposal until the change is applied, so every append is committed by the voters that precede
 //!    it in the log.
 //! 2. No replica campaigns while it has a committed change that it has not applied. The `raft` crate enforces this,
-//!    based on the entry types that [storage](crate::replication::log_storage) assigns.
+//!    based on the entry types that [storage](crate::replica::log_storage) assigns.
 //! 3. The log writer makes the previous membership durable before it stores a change.
 //!
 //! Changes are proposed as normal entries, because the `raft` crate would otherwise expect protobuf.
@@ -16,9 +16,9 @@ use sierradb::replica::{Membership, ReplicaEntry};
 
 use super::effect::Effect;
 use super::step::Replica;
-use crate::knobs::{LEARNER_INFLIGHT_MESSAGES, MAX_INFLIGHT_MESSAGES};
-use crate::limits::SILENT_TICKS;
-use crate::replication::log_storage::from_raft;
+use crate::base::knobs::{LEARNER_INFLIGHT_MESSAGES, MAX_INFLIGHT_MESSAGES};
+use crate::base::limits::SILENT_TICKS;
+use crate::replica::log_storage::from_raft;
 
 /// A membership change proposed by the leader of `term`.
 #[derive(Debug, Clone, PartialEq, Eq)]

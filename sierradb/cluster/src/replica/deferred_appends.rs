@@ -16,8 +16,8 @@ mod recompute;
 use raft::eraftpb::MessageType;
 use sierradb_io::Mono;
 
-use crate::knobs::{MAX_MESSAGE_BYTES, OWED_ROUNDS};
-use crate::limits::OWED_TIME;
+use crate::base::knobs::{MAX_MESSAGE_BYTES, OWED_ROUNDS};
+use crate::base::limits::OWED_TIME;
 use crate::replica::Message;
 
 /// The appends that are deferred for one follower.

@@ -4,7 +4,7 @@ use raft::eraftpb::{Message, MessageType};
 use sierradb::replica::{Membership, Order, ReplicaEntry};
 
 use super::change::Proposal;
-use crate::replication::log_storage::Wanted;
+use crate::replica::log_storage::Wanted;
 
 /// An input to the replica state machine.
 pub(crate) enum Input {

@@ -8,7 +8,7 @@
 
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::limits::{ELECTION_FIRST_TICK, ELECTION_SPREAD_TICKS};
+use crate::base::limits::{ELECTION_FIRST_TICK, ELECTION_SPREAD_TICKS};
 
 /// The election timeouts of one Raft group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -14,6 +14,7 @@ mod deferred_appends;
 mod effect;
 mod election;
 mod library_log;
+pub(crate) mod log_storage;
 mod step;
 
 pub(crate) use change::{Progress, Proposal};

@@ -28,12 +28,12 @@ use super::change::Proposal;
 use super::effect::{Effect, Input};
 use super::election::ElectionSlots;
 use super::library_log::library_log;
-use crate::knobs::{
+use crate::base::knobs::{
     MAX_HELD, MAX_INFLIGHT_MESSAGES, MAX_MESSAGE_BYTES, MAX_UNSTORED, MAX_UNSTORED_BYTES,
 };
-use crate::limits::{ELECTION_TICKS, HEARTBEAT_TICKS};
+use crate::base::limits::{ELECTION_TICKS, HEARTBEAT_TICKS};
 use crate::repair::log_recovery::OpenEntries;
-use crate::replication::log_storage::{LogStorage, from_raft, into_raft, limited};
+use crate::replica::log_storage::{LogStorage, from_raft, into_raft, limited};
 
 /// The Raft state machine of one replica.
 pub(crate) struct Replica {

@@ -7,8 +7,8 @@ use sierradb::replica::{LogStart, Membership, ReplicaEntry, Standing};
 use tracing::span;
 
 use super::{Effect, Input, Message, Proposal, Replica};
-use crate::knobs::{MAX_HELD, MAX_MESSAGE_BYTES, MAX_UNSTORED};
-use crate::limits::{ELECTION_FIRST_TICK, ELECTION_SPREAD_TICKS};
+use crate::base::knobs::{MAX_HELD, MAX_MESSAGE_BYTES, MAX_UNSTORED};
+use crate::base::limits::{ELECTION_FIRST_TICK, ELECTION_SPREAD_TICKS};
 
 /// Returns replica 2's reply to `message`, if it needs one. Replica 2 accepts every vote request and append.
 fn agree(message: &Message) -> Option<Message> {
@@ -178,7 +178,7 @@ fn a_membership_change_waits_for_in_flight_entries_and_then_appends_resume() {
 #[test]
 fn a_replica_does_not_campaign_with_an_unapplied_membership_change() {
     let change = ReplicaEntry::change(2, &Membership { index: 2, ..with_learner() }, &[]);
-    let entries = vec![crate::replication::log_storage::into_raft(change)].into();
+    let entries = vec![crate::replica::log_storage::into_raft(change)].into();
     let message = Message { commit: 2, entries, ..from_leader(1, false) };
     let (mut replica, mut effects) = (replica(), Vec::new());
     replica.step(Input::Peer(message), &mut effects);
@@ -198,7 +198,7 @@ fn a_transfer_to_an_unresponsive_voter_does_not_pause_appends() {
     let mut replica = replica();
     let mut ticks = 0..=ELECTION_FIRST_TICK + ELECTION_SPREAD_TICKS;
     let term = ticks.find_map(|_| settle(&mut replica, Input::Tick).1).expect("it is elected");
-    for _ in 0..crate::limits::SILENT_TICKS {
+    for _ in 0..crate::base::limits::SILENT_TICKS {
         let alive = Message { msg_type: MessageType::MsgHeartbeatResponse, term, ..heartbeat() };
         settle(&mut replica, Input::Peer(alive));
         settle(&mut replica, Input::Tick);

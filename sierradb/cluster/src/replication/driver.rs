@@ -20,17 +20,17 @@ use sierradb::replica::LogStart;
 use sierradb_io::{Clock, ClusterLink, Fut, Io, Mono, Shutdown, mutant, mutant_flag, site};
 use tokio::sync::oneshot;
 
-use crate::knobs::{FETCH_BYTES, LARGE_ROUND_ENTRIES};
-use crate::limits::{BLOCKED_TICKS, FEW_ENTRIES, STUCK_TICKS, TICK, UNFIT_TICKS};
-use crate::membership::ids::{index_of, node_of};
-use crate::read::committed::Reads;
+use crate::base::ids::{index_of, node_of};
+use crate::base::knobs::{FETCH_BYTES, LARGE_ROUND_ENTRIES};
+use crate::base::limits::{BLOCKED_TICKS, FEW_ENTRIES, STUCK_TICKS, TICK, UNFIT_TICKS};
 use crate::replica::{Bugs, DeferredAppends, Effect, Input, Leadership, Replica, is_vote};
 use crate::replication::fetches::{Fetched, Fetches};
 use crate::replication::handle::{ReplicaHandle, Status};
 use crate::replication::leader_check::{LeaderCheck, Verification};
+use crate::replication::outbox::Outbox;
 use crate::replication::pace::Pace;
+use crate::replication::read_index::Reads;
 use crate::replication::turn::Turn;
-use crate::rpc::outbox::Outbox;
 
 /// Copying to learners is throttled by a pause after each disk read. The read's own duration counts toward that pause,
 /// up to this many nanoseconds.

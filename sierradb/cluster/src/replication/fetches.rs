@@ -5,8 +5,8 @@ use std::collections::VecDeque;
 use sierradb::replica::ReplicaEntry;
 use sierradb_io::Fut;
 
-use crate::knobs::MAX_FETCHES;
-use crate::replication::log_storage::Wanted;
+use crate::base::knobs::MAX_FETCHES;
+use crate::replica::log_storage::Wanted;
 
 /// A fetch request and the entries that were read for it.
 pub(crate) type Fetched = (Wanted, Vec<ReplicaEntry>);

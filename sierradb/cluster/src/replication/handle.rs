@@ -8,13 +8,13 @@ use sierradb::replica::{Membership, ReplicaLog};
 use sierradb_io::Shutdown;
 use tokio::sync::{Notify, oneshot};
 
-use crate::knobs::MAX_INBOX_MESSAGES;
-use crate::limits::{DEFAULT_COPY_BYTES_PER_SECOND, FORSAKEN_TICKS};
-use crate::read::committed::Reader;
+use crate::base::knobs::MAX_INBOX_MESSAGES;
+use crate::base::limits::{DEFAULT_COPY_BYTES_PER_SECOND, FORSAKEN_TICKS};
 use crate::read::local::Freshness;
 use crate::repair::log_recovery::OpenEntries;
 use crate::replica::{Leadership, Message, Progress, Proposal};
 use crate::replication::leader_check::{Checked, Verification};
+use crate::replication::read_index::Reader;
 
 /// A handle to a local replica.
 pub(crate) struct ReplicaHandle {

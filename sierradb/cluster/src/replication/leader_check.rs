@@ -10,7 +10,7 @@ mod recompute;
 
 use std::collections::BTreeSet;
 
-use crate::knobs::MAX_UNCHECKED_MESSAGES;
+use crate::base::knobs::MAX_UNCHECKED_MESSAGES;
 use crate::replica::{Leadership, Message, is_heartbeat, rests_on_log};
 
 /// Whether a replica's log is known to match the log of its bucket's leader.

@@ -10,10 +10,11 @@
 //! Only the driver touches the state of a replica. Other tasks write to its inbox and read its published status.
 
 pub(crate) mod driver;
-pub(crate) mod fetches;
+mod fetches;
 pub(crate) mod handle;
 pub(crate) mod leader_check;
-pub(crate) mod log_storage;
+mod outbox;
 pub(crate) mod pace;
+mod read_index;
 pub(crate) mod replicas;
 pub(crate) mod turn;

@@ -23,7 +23,7 @@ use std::time::Duration;
 
 use sierradb_io::Mono;
 
-use crate::limits::{COMPANY_LESS, FEW_ENTRIES_IF_BUSY, GATHER_TIME};
+use crate::base::limits::{COMPANY_LESS, FEW_ENTRIES_IF_BUSY, GATHER_TIME};
 
 /// A leader's pacing state: the last batch of entries that it replicated, and which followers were slow.
 #[derive(Debug)]
@@ -49,7 +49,7 @@ pub(crate) struct Pace {
 }
 
 impl Pace {
-    /// Creates the initial state. `few` is [`FEW_ENTRIES`](crate::limits::FEW_ENTRIES), except in simulations.
+    /// Creates the initial state. `few` is [`FEW_ENTRIES`](crate::base::limits::FEW_ENTRIES), except in simulations.
     pub(crate) fn new(now: Mono, few: u64) -> Self {
         let (behind, slow) = (Vec::new(), BTreeSet::new());
         let (count, gathers_until) = (0, None);
@@ -155,7 +155,7 @@ impl Pace {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::limits::FEW_ENTRIES;
+    use crate::base::limits::FEW_ENTRIES;
 
     const MANY: usize = 90;
 

@@ -7,7 +7,7 @@ use sierradb::replica::Membership;
 use sierradb_io::NodeId;
 use tokio::sync::Notify;
 
-use crate::membership::ids::{is_removed, node_of};
+use crate::base::ids::{is_removed, node_of};
 use crate::replication::handle::ReplicaHandle;
 
 /// The buckets of a cluster as one of its nodes sees them.

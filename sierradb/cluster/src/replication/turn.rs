@@ -16,8 +16,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use sierradb_io::Fut;
 use tokio::sync::{AcquireError, OwnedSemaphorePermit, Semaphore};
 
-use crate::knobs::ROUND_TURNS;
-use crate::limits::TURN_TICKS;
+use crate::base::knobs::ROUND_TURNS;
+use crate::base::limits::TURN_TICKS;
 
 /// The turns of a node, and the load of all its replicas.
 pub(crate) struct NodeLoad {

@@ -12,7 +12,7 @@ use sierradb::{
     Transaction,
 };
 use sierradb_cluster::Node;
-use sierradb_cluster::codecs::greeting_of_protocol_0;
+use sierradb_cluster::fuzzing::greeting_of_protocol_0;
 use sierradb_io::{Class, ClusterLink};
 use uuid::Uuid;
 

@@ -1,0 +1,88 @@
+//! Finds the leaders of buckets that have no active replica on this node.
+//!
+//! Every node [reports](crate::membership::reconcile) what it leads. This node asks only if a request has failed, or if a peer sends
+//! no reports, as older releases do. The answers are hints: a wrong one delays a request but cannot change its result.
+
+use std::sync::Arc;
+
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use sierradb_io::NodeId;
+
+use crate::base::ids::node_of;
+use crate::base::limits::{CALL_TIMEOUT, LEADER_POLL_INTERVAL, LEADER_WAIT};
+use crate::message::rpc::Content;
+use crate::node::handle::Shared;
+
+impl Shared {
+    /// Returns the leader of a bucket, asking other nodes if there is no active local replica.
+    pub(crate) async fn leader_for_sure(&self, bucket_id: u16) -> Option<NodeId> {
+        if self.replicas.active(bucket_id).is_some() {
+            return self.replicas.leader(bucket_id).map(|(leader, _)| leader);
+        }
+        let others = self.replicas.others(bucket_id);
+        let mut replies: FuturesUnordered<_> =
+            others.iter().map(|node| self.ask_who_leads(*node, bucket_id)).collect();
+        let mut leaders = Vec::new();
+        while 2 * leaders.len() <= others.len()
+            && let Some(leader) = replies.next().await
+        {
+            leaders.push(leader);
+        }
+        // A majority has answered. The remaining nodes may be frozen, so they get only a moment.
+        while let Some(Some(leader)) = self.io.timeout(LEADER_WAIT, replies.next()).await {
+            leaders.push(leader);
+        }
+        leaders.into_iter().flatten().max_by_key(|(_, term)| *term).map(|(leader, _)| leader)
+    }
+
+    /// Asks one node for the leader of a bucket and its term, and records the answer.
+    async fn ask_who_leads(&self, node: NodeId, bucket_id: u16) -> Option<(NodeId, u64)> {
+        let asked = self.calls.ask(node, Content::WhoLeads { bucket_id }).ok()?;
+        let leader = match self.io.timeout(CALL_TIMEOUT, asked).await {
+            Some(Ok(Content::Leads { leader, term })) if leader != 0 => {
+                Some((node_of(leader), term))
+            }
+            _ => None,
+        };
+        let claim = leader.filter(|(leader, _)| *leader == node).map(|(_, term)| term);
+        self.replicas.record_claim(bucket_id, node, claim);
+        leader.inspect(|leader| self.replicas.hint(bucket_id, *leader))
+    }
+
+    /// Waits until the bucket has a leader in a term other than `term`.
+    pub(crate) async fn led_anew(&self, bucket_id: u16, term: u64) {
+        match self.replicas.active(bucket_id) {
+            Some(handle) => {
+                handle.until(|it| it.leadership.leader != 0 && it.leadership.term != term).await;
+            }
+            None => self.replicas.hinted_after(bucket_id, term).await,
+        }
+    }
+
+    /// Asks the peers that send no reports for the leaders of their buckets. Never returns.
+    pub(crate) async fn poll_leaders(self: Arc<Self>) {
+        loop {
+            self.io.sleep(LEADER_POLL_INTERVAL).await;
+            let reports = self.gossip.fresh(self.io.clock().now());
+            let mut silent: Vec<NodeId> = self.greetings().keys().copied().collect();
+            silent.retain(|node| reports.of(*node).is_none());
+            if silent.is_empty() {
+                continue;
+            }
+            for bucket_id in
+                (0..self.database.bucket_count()).filter(|it| self.replicas.active(*it).is_none())
+            {
+                for node in
+                    self.replicas.others(bucket_id).into_iter().filter(|it| silent.contains(it))
+                {
+                    // Each request has its own task, so that a frozen peer does not delay the next round.
+                    let shared = Arc::clone(&self);
+                    self.mind("leaders", node.0.into(), async move {
+                        shared.ask_who_leads(node, bucket_id).await;
+                    });
+                }
+            }
+        }
+    }
+}

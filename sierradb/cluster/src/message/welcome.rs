@@ -1,0 +1,208 @@
+//! The welcome message, which describes a cluster to a new node with an empty data directory before the node becomes a
+//! member.
+//!
+//! The new node gets this information from the member that it contacts to join, or from a member that connects to it.
+
+use serde::{Deserialize, Serialize};
+use sierradb_io::{Class, ClusterLink, LinkEvent, NodeId};
+use uuid::Uuid;
+
+use crate::message::rpc::{Content, Envelope};
+use crate::node::handle::Shared;
+use crate::peers::trust::{Greeting, if_there};
+use crate::topology::table::{Charter, NodeState, Table};
+
+/// The information that a new directory needs to join a cluster.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Welcome {
+    node: u32,
+    pub(crate) incarnation: Uuid,
+    pub(crate) table: Table,
+    /// The node that sent the welcome.
+    pub(crate) from: u32,
+    /// The cluster address of the node that sent the welcome, as a multiaddr. The joining node fills it in.
+    pub address: String,
+    /// Further information about the cluster. Release 0.5.0 neither sends nor reads this field.
+    #[serde(deserialize_with = "if_there")]
+    details: Option<Details>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+struct Details {
+    cluster_name: String,
+    /// The last known cluster address of each other member.
+    addresses: Vec<(u32, String)>,
+    /// The order clock (the clock that orders events across buckets) of the node that sent the welcome.
+    order_clock_ns: u64,
+}
+
+impl Welcome {
+    /// Waits for the first greeting from a cluster member on `link`, and builds a welcome from it for the data
+    /// directory with id `incarnation`. The local node id of `link` must be the id that the member expects at this
+    /// address. Returns `None` if the member's node table does not list that id.
+    pub async fn from_caller(link: &dyn ClusterLink, incarnation: Uuid) -> Option<Self> {
+        link.set_waiting(true);
+        loop {
+            let LinkEvent::Frame { peer, class: Class::Rpc, body, .. } = link.recv().await else {
+                continue;
+            };
+            let Ok(Envelope { content: Content::Greeting(greeting), .. }) = Envelope::decode(&body)
+            else {
+                continue;
+            };
+            let Some(table) = greeting.table() else { continue };
+            table.row(link.local())?;
+            let order_clock_ns = greeting.order_clock_ns();
+            let details =
+                |cluster_name| Details { cluster_name, addresses: Vec::new(), order_clock_ns };
+            return Some(Self {
+                node: link.local().0,
+                incarnation,
+                table,
+                from: peer.0,
+                address: link.address_of(peer).unwrap_or_default(),
+                details: greeting.extras.map(|extras| details(extras.cluster_name)),
+            });
+        }
+    }
+
+    /// Returns the id of the joining node.
+    pub fn node(&self) -> NodeId {
+        NodeId(self.node)
+    }
+
+    /// Returns the settings that were fixed when the cluster was created.
+    pub fn charter(&self) -> &Charter {
+        &self.table.charter
+    }
+
+    /// Returns the cluster name, if the sender of the welcome knows one.
+    pub fn cluster_name(&self) -> Option<&str> {
+        self.details.as_ref().map(|it| it.cluster_name.as_str()).filter(|name| !name.is_empty())
+    }
+
+    /// Returns the order clock of the node that sent the welcome, or 0 if its release does not send one.
+    pub(crate) fn order_clock_ns(&self) -> u64 {
+        self.details.as_ref().map_or(0, |details| details.order_clock_ns)
+    }
+
+    /// Whether the sender runs release 0.5.0, which sends neither addresses nor a cluster name.
+    pub fn is_from_released_version(&self) -> bool {
+        self.details.is_none()
+    }
+
+    /// Returns the node id under which the table lists the joining directory. If it is not listed, returns the id of
+    /// the member last seen at `address`, unless that member is leaving.
+    pub fn member_at(&self, address: &str) -> Option<NodeId> {
+        let own = self.table.rows.iter().find(|row| row.incarnation == self.incarnation);
+        let mut addresses = self.details.iter().flat_map(|details| &details.addresses).rev();
+        let stays =
+            |node: u32| self.table.row(NodeId(node)).filter(|row| row.state != NodeState::Leaving);
+        let row = own
+            .or_else(|| addresses.find_map(|(node, at)| stays(*node).filter(|_| at == address)))?;
+        Some(row.node())
+    }
+
+    /// Returns true if the node table lists the joining directory. If not, the node waits until an operator lets it
+    /// replace a member's directory.
+    pub fn is_admitted(&self) -> bool {
+        self.table.knows(self.node(), self.incarnation)
+    }
+
+    /// Encodes the welcome for the wire.
+    ///
+    /// # Panics
+    /// Does not panic in practice, because plain data always serializes.
+    pub fn encode(&self) -> Vec<u8> {
+        self.table
+            .put_trailer(postcard::to_extend(self, Vec::new()).expect("a welcome is plain data"))
+    }
+
+    /// Decodes a welcome. Returns `None` if it is invalid.
+    pub fn decode(bytes: &[u8]) -> Option<Self> {
+        let (mut welcome, trailer) = postcard::take_from_bytes::<Self>(bytes).ok()?;
+        welcome.table = welcome.table.with_trailer(trailer)?;
+        welcome.table.row(welcome.node()).is_some().then_some(welcome)
+    }
+}
+
+impl Shared {
+    /// Builds the welcome message for the data directory with id `incarnation`, which is to join the cluster as `node`.
+    pub(crate) fn welcome(&self, node: NodeId, incarnation: Uuid, table: Table) -> Welcome {
+        let cluster_name = self.greeting().extras.as_ref().map(|it| it.cluster_name.clone());
+        let addresses = self.addresses().iter().map(|(node, at)| (node.0, at.clone())).collect();
+        let order_clock_ns = self.database.order_clock_ns();
+        let details =
+            cluster_name.map(|cluster_name| Details { cluster_name, addresses, order_clock_ns });
+        Welcome {
+            node: node.0,
+            incarnation,
+            table,
+            from: self.id().0,
+            address: String::new(),
+            details,
+        }
+    }
+}
+
+/// Returns the client address of a greeting's sender. If the sender listens on all interfaces, the host is taken from
+/// `link_address`.
+pub(crate) fn reachable_client_address(
+    greeting: &Greeting,
+    link_address: Option<String>,
+) -> String {
+    let told = &greeting.client_address;
+    let port = told.strip_prefix("0.0.0.0:").or_else(|| told.strip_prefix("[::]:"));
+    match port.zip(link_address.as_ref().and_then(|address| address.split('/').nth(2))) {
+        Some((port, host)) if host.contains(':') => format!("[{host}]:{port}"),
+        Some((port, host)) => format!("{host}:{port}"),
+        None => told.clone(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::topology::table::Amendment;
+    use crate::topology::table::tests::table;
+    use crate::topology::zone::tests::zones;
+
+    fn welcome(table: Table, incarnation: u128) -> Welcome {
+        let addresses =
+            vec![(2, "/ip4/10.0.0.2/tcp/1".to_owned()), (3, "/ip4/10.0.0.3/tcp/1".to_owned())];
+        let details = Some(Details {
+            cluster_name: "orders".to_owned(),
+            addresses,
+            order_clock_ns: Default::default(),
+        });
+        let (incarnation, address) = (Uuid::from_u128(incarnation), String::new());
+        Welcome { node: 1, incarnation, table, from: 1, address, details }
+    }
+
+    #[test]
+    fn an_empty_node_gets_the_id_of_the_member_at_its_address_unless_that_member_is_leaving() {
+        let place = |welcome: &Welcome, at| welcome.member_at(at).map(|node| node.0);
+        let new = welcome(table(4, 3), 99);
+        assert_eq!(place(&new, "/ip4/10.0.0.3/tcp/1"), Some(3));
+        assert_eq!(place(&new, "/ip4/10.0.0.3/tcp/2"), None);
+        assert_eq!(place(&welcome(table(4, 3), 4), "/ip4/10.0.0.3/tcp/1"), Some(4));
+        let leaving = table(4, 3).amended(Amendment::Set { node: 3, state: NodeState::Leaving });
+        assert_eq!(place(&welcome(leaving.unwrap().unwrap(), 99), "/ip4/10.0.0.3/tcp/1"), None);
+    }
+
+    #[test]
+    fn a_welcome_carries_zones_in_a_trailer_that_older_releases_ignore() {
+        let new = welcome(table(3, 3).with_zones(Some(zones("abc"))), 99);
+        assert_eq!(postcard::from_bytes(&new.encode()), Ok(welcome(table(3, 3), 99)));
+        assert_eq!(Welcome::decode(&new.encode()), Some(new));
+    }
+
+    #[test]
+    fn welcome_messages_are_wire_compatible_with_release_0_5() {
+        let new = welcome(table(3, 3), 99);
+        let old = (1_u32, new.incarnation, new.table.clone(), 1_u32, String::new());
+        let bytes = postcard::to_extend(&old, Vec::new()).unwrap();
+        assert_eq!(Welcome::decode(&bytes), Some(Welcome { details: None, ..new.clone() }));
+        assert_eq!(postcard::from_bytes(&new.encode()), Ok(old));
+    }
+}

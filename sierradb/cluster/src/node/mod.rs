@@ -1,0 +1,11 @@
+//! Starts a node, dispatches the messages of its peers, and provides its public methods.
+//!
+//! [`start`] opens the data directory, which [`bootstrap`] makes a member if it is new. [`handle`] then creates the
+//! parts of the node and their tasks. Only this layer knows all parts.
+
+pub(crate) mod bootstrap;
+pub(crate) mod coordinator;
+mod dispatch;
+pub(crate) mod handle;
+pub(crate) mod start;
+pub(crate) mod status;

@@ -1,0 +1,601 @@
+//! Starts a node: opens the replicas in its data directory, and obtains a node table if it has none.
+//!
+//! Replica ids come from the cluster's bootstrap or from a leader, never from the configuration of a later startup. So
+//! a replica that has lost its state is never recreated under its old id.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use sierradb::replica::{Members, ReplicaLog};
+use sierradb::{Database, DatabaseOptions, Feature, OpenError};
+use sierradb_io::{ClusterLink, Io, LinkEpoch, NodeId, mutant};
+use uuid::Uuid;
+
+use crate::base::ids::index_of;
+use crate::base::limits::{DEFAULT_COPY_BYTES_PER_SECOND, DEFAULT_REPLACE_AFTER};
+use crate::message::welcome::Welcome;
+use crate::node::bootstrap::{Applicant, JoinError, first_table, note_met};
+use crate::node::handle::Node;
+use crate::peers::record::{Record, new_name};
+use crate::peers::trust::Trust;
+use crate::topology::table::{Charter, Table};
+use crate::topology::zone::Zone;
+
+/// The configuration of a node.
+#[derive(Debug, Clone)]
+pub struct NodeOptions {
+    /// The data directory.
+    pub dir: PathBuf,
+    /// The storage options. Partition count, bucket count and segment size must be the same on all nodes.
+    pub database: DatabaseOptions,
+    /// How the node becomes a cluster member, if it is not one yet.
+    pub beginning: Beginning,
+    /// The address on which this node serves clients. Other nodes show it to operators.
+    pub client_address: String,
+    /// The cluster name, which is passed to joining nodes; empty for the default.
+    pub cluster_name: String,
+    /// Minimum wait before founding a cluster, so that a member of an existing cluster has time to connect.
+    pub first_start_wait: Duration,
+    /// Downtime after which a node's replicas move elsewhere, if there are more nodes than replicas per bucket. Zero
+    /// disables this.
+    pub replace_after: Duration,
+    /// How fast a leader reads the log of a bucket for new replicas.
+    pub copy_bytes_per_second: u64,
+    /// The zone that this node runs in.
+    pub zone: Option<Zone>,
+}
+
+/// How a directory becomes a member of a cluster.
+#[derive(Debug, Clone)]
+pub enum Beginning {
+    /// Create a new cluster of the nodes 1 to `nodes`, all of which have new data directories.
+    Together {
+        /// The number of founding nodes.
+        nodes: u16,
+        /// The replication factor, capped at `nodes`.
+        factor: u16,
+        /// The cluster id, which must be the same on all founders and unique to the cluster.
+        cluster: u128,
+    },
+    /// Start as the first node of a cluster that others will join. The directory may hold the events of a single
+    /// server.
+    Alone {
+        /// The replication factor, which applies once there are enough nodes.
+        factor: u16,
+    },
+    /// Join an existing cluster, using the welcome from one of its members.
+    Joining(Box<Welcome>),
+}
+
+/// The cluster membership that is recorded in a data directory.
+#[derive(Debug, Clone)]
+pub struct Belonging {
+    /// The node id.
+    pub node: NodeId,
+    /// The random id of the directory.
+    pub incarnation: Uuid,
+    /// Whether the directory is or was a member. Otherwise it has only started to join.
+    pub is_member: bool,
+    /// Whether the cluster has other members.
+    pub has_peers: bool,
+    /// Whether the node table has ever changed.
+    pub has_changed: bool,
+    /// Whether an existing cluster lists a different data directory for this node, so that this directory is waiting to
+    /// replace it.
+    pub is_stand_in: bool,
+    /// The cluster's name when this node joined.
+    pub cluster_name: Option<String>,
+    /// The fixed settings of the directory's cluster; `None` if the directory is not a member yet, or if release 0.4.0
+    /// wrote the record.
+    pub charter: Option<Charter>,
+}
+
+/// Why a node did not start.
+#[derive(Debug, thiserror::Error)]
+pub enum StartError {
+    /// The data directory could not be opened.
+    #[error(transparent)]
+    Open(#[from] OpenError),
+    /// The node could not join the cluster.
+    #[error(transparent)]
+    Join(#[from] JoinError),
+}
+
+/// A node whose directory is open, and that has no links yet.
+pub struct OpenNode {
+    io: Io,
+    options: NodeOptions,
+    database: Database,
+    logs: Vec<ReplicaLog>,
+    record: Record,
+    charter: Charter,
+}
+
+impl NodeOptions {
+    /// Returns the default options for a node with this directory.
+    pub fn new(dir: PathBuf, database: DatabaseOptions, beginning: Beginning) -> Self {
+        Self {
+            dir,
+            database,
+            beginning,
+            client_address: String::new(),
+            cluster_name: String::new(),
+            first_start_wait: Duration::ZERO,
+            replace_after: DEFAULT_REPLACE_AFTER,
+            copy_bytes_per_second: DEFAULT_COPY_BYTES_PER_SECOND,
+            zone: None,
+        }
+    }
+
+    /// Returns the cluster settings from the configuration. Their database id is nil, unless this node is joining an
+    /// existing cluster and has the id from its welcome message.
+    fn charter(&self, io: &Io) -> Charter {
+        let (cluster, founders, factor) = match &self.beginning {
+            Beginning::Joining(welcome) => return welcome.charter().clone(),
+            Beginning::Together { nodes, factor, cluster } => {
+                (Uuid::from_u128(*cluster), *nodes, *factor.min(nodes))
+            }
+            Beginning::Alone { factor } => (new_name(io), 1, *factor),
+        };
+        let DatabaseOptions { partition_count, bucket_count, segment_size_bytes, .. } =
+            self.database;
+        Charter {
+            cluster,
+            identity: Uuid::nil(),
+            founders,
+            factor,
+            partition_count,
+            bucket_count,
+            segment_size_bytes,
+            max_transaction_bytes: 0,
+        }
+    }
+}
+
+impl Node {
+    /// Reads the cluster membership recorded in `dir`, if any. Changes nothing.
+    ///
+    /// # Errors
+    /// Fails with a [`JoinError`] if the record is unreadable, the directory is a stale copy, or a recovery has not
+    /// finished.
+    pub async fn belonging(io: &Io, dir: &Path) -> Result<Option<Belonging>, JoinError> {
+        let Some(record) = load(io, dir).await? else { return Ok(None) };
+        let node = NodeId(record.node);
+        Ok(Some(Belonging {
+            node,
+            incarnation: record.incarnation,
+            is_member: record.is_formed(),
+            has_peers: record.directories().keys().any(|it| *it != node.0),
+            has_changed: record.table.as_ref().is_some_and(|table| table.version > 0),
+            is_stand_in: record.is_stand_in,
+            cluster_name: record.cluster_name,
+            charter: record.table.map(|table| table.charter),
+        }))
+    }
+
+    /// Opens `dir`, which belongs to no cluster, to check that it is empty and so could join one.
+    ///
+    /// # Errors
+    /// Fails with [`JoinError::NotEmpty`] if it holds log entries.
+    pub async fn require_empty(io: &Io, dir: &Path) -> Result<(), StartError> {
+        let Some(options) = Database::sizes_of(io, dir).await? else { return Ok(()) };
+        open_empty(io, dir, options).await?.close().await;
+        Ok(())
+    }
+
+    /// Prepares the empty directory `dir` to join a cluster as `incarnation`. This proves that it can be locked and
+    /// written before it gets a node id, and lets an interrupted join ask for the same id again.
+    ///
+    /// # Errors
+    /// Fails with a [`StartError`], after releasing the directory lock.
+    pub async fn prepare(
+        io: &Io,
+        dir: &Path,
+        options: DatabaseOptions,
+        incarnation: Uuid,
+    ) -> Result<(), StartError> {
+        let database = open_empty(io, dir, options).await?;
+        let stored = match load(io, dir).await {
+            Ok(None) => {
+                let record = Record::fresh(NodeId(0), incarnation);
+                record.store_holding(io, dir, database.clone()).await.map_err(JoinError::from)
+            }
+            found => found.map(drop),
+        };
+        database.close().await;
+        Ok(stored?)
+    }
+
+    /// Opens the directory of node `own`.
+    ///
+    /// # Errors
+    /// Fails with a [`StartError`], after releasing the directory lock.
+    pub async fn open(io: Io, own: NodeId, options: NodeOptions) -> Result<OpenNode, StartError> {
+        let (dir, found) = (&options.dir, load(&io, &options.dir).await?);
+        let configured = options.charter(&io);
+        let member = found.as_ref().filter(|record| record.is_formed());
+        if let Some(record) = member {
+            check_member(record, own, &options, &configured)?;
+        }
+        let table = member.and_then(|record| record.table.as_ref());
+        let charter = table.map_or(configured, |table| table.charter.clone());
+        let members = first_replicas(own, table, &options, &charter);
+        let settings = options.database.clone();
+        let (database, logs) =
+            Database::open_all_replicas(io.clone(), dir, settings, members).await?;
+        let record = Record::fresh(own, new_name(&io));
+        let mut node = OpenNode { io, options, database, logs, record, charter };
+        match node.begin_life(found).await {
+            Ok(()) => Ok(node),
+            Err(error) => {
+                node.database.close().await;
+                Err(error)
+            }
+        }
+    }
+
+    /// Opens the directory of a node, joins the cluster and starts the replicas.
+    ///
+    /// # Errors
+    /// Fails with a [`StartError`] if opening or joining fails.
+    pub async fn start(
+        io: Io,
+        link: Arc<dyn ClusterLink>,
+        options: NodeOptions,
+    ) -> Result<Self, StartError> {
+        Self::open(io, link.local(), options).await?.join(link).await
+    }
+}
+
+impl OpenNode {
+    /// Returns the cluster id.
+    pub fn cluster(&self) -> u128 {
+        self.charter.cluster.as_u128()
+    }
+
+    /// Returns the local database.
+    pub fn database(&self) -> &Database {
+        &self.database
+    }
+
+    /// Joins the cluster and starts the replicas. A founder waits for all other founders, and an empty replacement
+    /// directory waits for an operator.
+    ///
+    /// # Errors
+    /// Fails with a [`StartError`], after releasing the directory lock.
+    pub async fn join(mut self, link: Arc<dyn ClusterLink>) -> Result<Node, StartError> {
+        // Release 0.4.0 stores no table. Derive one, but do not save it yet: the settings of this startup may be wrong.
+        let is_table_derived = self.record.is_formed() && self.record.table.is_none();
+        if is_table_derived {
+            self.record.set_table(first_table(&self.charter, &self.record.directories()));
+        }
+        link.set_peers(&self.peers());
+        let trusted = match self.find_place(link.as_ref()).await {
+            Ok(trusted) => trusted,
+            Err(error) => {
+                self.database.close().await;
+                return Err(error);
+            }
+        };
+        let Self { io, options, database, logs, record, .. } = self;
+        let mut trust = Trust::new(io.clone(), options.dir.clone(), record, trusted);
+        trust.is_table_noted = !is_table_derived;
+        Ok(Node::run(io, link, database, logs, trust, &options))
+    }
+
+    /// Records this startup, and adopts a node table if one is available without contacting peers. Durable on return.
+    async fn begin_life(&mut self, found: Option<Record>) -> Result<(), StartError> {
+        let (own, dir) = (self.record.node, self.options.dir.clone());
+        // Reload the record, because `found` was read before the directory was locked.
+        if load(&self.io, &dir).await? != found {
+            return Err(OpenError::Locked { dir }.into());
+        }
+        self.record = found.unwrap_or_else(|| self.record.clone());
+        self.record.node = own; // a directory that has not joined yet may change its node id
+        self.record.begin_life(&self.io);
+        if self.record.table.is_none() && self.charter.identity.is_nil() {
+            self.charter.segment_size_bytes = self.database.segment_size_bytes();
+            self.charter.max_transaction_bytes = self.database.max_transaction_bytes();
+        }
+        let is_joining = matches!(self.options.beginning, Beginning::Joining(_));
+        if is_joining && !self.record.is_formed() && self.has_entries() {
+            return Err(JoinError::NotEmpty { dir }.into());
+        }
+        self.settle_key_rule().await?;
+        self.settle_order_clock();
+        match self.options.beginning.clone() {
+            Beginning::Alone { factor } if let Some(table) = &mut self.record.table => {
+                if (table.version, table.charter.founders) == (0, 1) {
+                    table.charter.factor = factor; // no other node has seen this table yet
+                }
+            }
+            _ if self.record.is_formed() => {}
+            Beginning::Together { .. } => {}
+            Beginning::Alone { .. } => {
+                let charter =
+                    Charter { identity: self.database.identity(), ..self.charter.clone() };
+                self.record.set_table(Table::first(charter, [self.record.incarnation].into_iter()));
+            }
+            Beginning::Joining(welcome) => {
+                self.record.incarnation = welcome.incarnation;
+                self.record.cluster_name = welcome.cluster_name().map(str::to_owned);
+                self.record.is_stand_in = true; // until the table lists this directory
+                if welcome.is_admitted() {
+                    self.take_place(welcome.table).await?;
+                }
+            }
+        }
+        Ok(self.store_record().await?)
+    }
+
+    async fn store_record(&self) -> Result<(), JoinError> {
+        Ok(self.record.store_holding(&self.io, &self.options.dir, self.database.clone()).await?)
+    }
+
+    /// Makes the data directory use its cluster's partition key rule. A cluster that is created from a single directory
+    /// adopts that directory's rule instead.
+    async fn settle_key_rule(&mut self) -> Result<(), StartError> {
+        let (is_formed, dir) = (self.record.is_formed(), self.options.dir.clone());
+        match self.options.beginning {
+            Beginning::Alone { .. } if !is_formed => self.charter.take_key_rule(&self.database),
+            Beginning::Together { .. } => {}
+            _ if mutant!(self.io, joiner_keeps_own_rule) => return Ok(()),
+            Beginning::Alone { .. } | Beginning::Joining(_) => {}
+        }
+        let [own, wanted] =
+            [self.database.key_rule(), self.charter.key_rule()].map(Feature::of_key_rule);
+        let is_founder = matches!(self.options.beginning, Beginning::Together { .. });
+        if own == wanted
+            || wanted == Some(Feature::SingleKey)
+                && !is_founder
+                && mutant!(self.io, joiner_uses_whole_names)
+        {
+            return Ok(());
+        }
+        // The cluster's rule can be adopted only by an empty directory, or by a member that lost the rule when its
+        // manifest was rebuilt.
+        if own.is_some() || !is_formed && self.has_entries() {
+            return Err(JoinError::OtherKeyRule { dir }.into());
+        }
+        Ok(self.database.require_features(wanted.map(Into::into).unwrap_or_default()).await?)
+    }
+
+    /// Advances the order clock past every append time that `EALL ... ORDERED` may have covered while the database ran
+    /// on a single server, so that new events sort after those reads.
+    fn settle_order_clock(&mut self) {
+        match &self.options.beginning {
+            Beginning::Joining(welcome) => self.record.raise_first_order(welcome.order_clock_ns()),
+            // A directory without peers may have run as a single server since its last startup as a node.
+            _ if self.record.peers().is_empty() => {
+                self.record.raise_first_order(self.database.newest_event_ns());
+            }
+            Beginning::Together { .. } | Beginning::Alone { .. } => {}
+        }
+        self.database.raise_order_clock(self.record.first_order_ns.unwrap_or(0));
+    }
+
+    /// If this directory has no node table yet, waits until it has founded or joined a cluster. Returns the links of
+    /// peers that need not send another greeting.
+    async fn find_place(
+        &mut self,
+        link: &dyn ClusterLink,
+    ) -> Result<BTreeMap<NodeId, LinkEpoch>, StartError> {
+        if self.record.table.is_some() {
+            return Ok(BTreeMap::new());
+        }
+        let applicant = Applicant {
+            io: &self.io,
+            database: &self.database,
+            link,
+            options: &self.options,
+            charter: &self.charter,
+            peers: self.peers().into_iter().map(|(node, _)| node).collect(),
+            has_entries: self.has_entries(),
+            record: &mut self.record,
+        };
+        let (table, met) = applicant.find_place().await?;
+        self.take_place(table).await?;
+        let trusted = note_met(&mut self.record, met);
+        self.store_record().await?;
+        link.set_peers(&self.peers());
+        Ok(trusted)
+    }
+
+    /// Adopts `table` as the node table; the caller must then save the `cluster` file. Unless this node is a founding
+    /// node, also deletes the replicas that it has opened, because their ids are reserved for the founding nodes'
+    /// replicas.
+    async fn take_place(&mut self, table: Table) -> Result<(), OpenError> {
+        if !table.row(NodeId(self.record.node)).is_some_and(|row| row.is_founder) {
+            let logs = std::mem::take(&mut self.logs).into_iter();
+            for bucket_id in logs.map(|log| log.bucket_id()).collect::<Vec<_>>() {
+                self.database.remove_replica(bucket_id).await?;
+            }
+        }
+        self.record.set_table(table);
+        (self.record.is_stand_in, self.record.is_access_unchecked) = (false, true);
+        if let Beginning::Joining(welcome) = &self.options.beginning
+            && let Some(member) = self.record.member(NodeId(welcome.from))
+        {
+            member.address.clone_from(&welcome.address);
+        }
+        Ok(())
+    }
+
+    fn has_entries(&self) -> bool {
+        self.logs.iter().any(|log| !log.is_empty())
+    }
+
+    /// Returns the other nodes, each with its address, or an empty string if the address is unknown.
+    fn peers(&self) -> Vec<(NodeId, String)> {
+        let peers: Vec<(NodeId, String)> = match (&self.record.table, &self.options.beginning) {
+            (Some(_), _) => self.record.peers(),
+            (None, Beginning::Joining(welcome)) => {
+                let is_host = |node: NodeId| node.0 == welcome.from;
+                let address =
+                    |it| if is_host(it) { welcome.address.clone() } else { String::new() };
+                welcome.table.rows.iter().map(|row| (row.node(), address(row.node()))).collect()
+            }
+            (None, _) => self.charter.founders().map(|node| (node, String::new())).collect(),
+        };
+        peers.into_iter().filter(|(node, _)| node.0 != self.record.node).collect()
+    }
+}
+
+async fn open_empty(io: &Io, dir: &Path, options: DatabaseOptions) -> Result<Database, StartError> {
+    let members = Members { own: 0, voters: BTreeMap::new() };
+    let (database, logs) = Database::open_all_replicas(io.clone(), dir, options, members).await?;
+    if logs.iter().all(ReplicaLog::is_empty) {
+        return Ok(database);
+    }
+    database.close().await;
+    Err(JoinError::NotEmpty { dir: dir.to_owned() }.into())
+}
+
+async fn load(io: &Io, dir: &Path) -> Result<Option<Record>, JoinError> {
+    match Record::load(io, dir).await? {
+        Some(record) if record.is_recovering => Err(JoinError::Recovering { dir: dir.to_owned() }),
+        Some(record) if record.is_outrun => {
+            Err(JoinError::Outrun { dir: dir.to_owned(), node: index_of(NodeId(record.node)) })
+        }
+        found => Ok(found),
+    }
+}
+
+/// Checks that a member's directory matches the node id and settings that it is started with.
+fn check_member(
+    record: &Record,
+    own: NodeId,
+    options: &NodeOptions,
+    configured: &Charter,
+) -> Result<(), JoinError> {
+    let (dir, node) = (options.dir.clone(), index_of(NodeId(record.node)));
+    if record.node != own.0 {
+        return Err(JoinError::OtherNode { dir, found: node, expected: index_of(own) });
+    }
+    let is_together = matches!(options.beginning, Beginning::Together { .. });
+    let fits = match &record.table {
+        Some(table) if !table.knows(own, record.incarnation) => {
+            return Err(JoinError::Removed { dir, node });
+        }
+        Some(table) => !is_together || table.charter.cluster == configured.cluster,
+        None => is_together && record.members.len() == usize::from(configured.founders),
+    };
+    fits.then_some(()).ok_or(JoinError::OtherSettings { dir })
+}
+
+/// Returns the buckets for which this node must have a replica with its initial replica id, and their voters. Once the
+/// node has a `table`, only unreplicated buckets qualify, because their Raft state can be rebuilt from their log.
+fn first_replicas(
+    own: NodeId,
+    table: Option<&Table>,
+    options: &NodeOptions,
+    charter: &Charter,
+) -> Members {
+    let is_fixed = |holders: &Vec<NodeId>| match table {
+        Some(table) => table.version == 0 && *holders == [own],
+        None => holders.contains(&own) && !matches!(options.beginning, Beginning::Joining(_)),
+    };
+    let buckets = (0..).zip(charter.first_holders()).filter(|(_, holders)| is_fixed(holders));
+    let ids = |holders: Vec<NodeId>| holders.into_iter().map(|node| node.0.into()).collect();
+    Members { own: own.0.into(), voters: buckets.map(|(it, holders)| (it, ids(holders))).collect() }
+}
+
+#[cfg(test)]
+mod tests {
+    use sierradb::replica::Standing;
+    use sierradb_io::sim::{
+        CrashKind, CrashPoint, Metadata, SectorWrites, SimConfig, SimHost, run_with, search_size,
+    };
+
+    use super::*;
+
+    const DIR: &str = "/data";
+
+    /// Opens the directory in the same way as a server that starts as a cluster's first node. Unless the directory is
+    /// already a member, first checks that it is empty.
+    async fn start_first_node(host: &SimHost, io: &Io) -> Result<(), StartError> {
+        let (dir, expected) = (Path::new(DIR), [0, 1].map(|it| (1, expected_standing(host, it))));
+        if !Node::belonging(io, dir).await?.is_some_and(|it| it.is_member) {
+            Node::require_empty(io, dir).await?;
+        }
+        let database = DatabaseOptions {
+            partition_count: 2,
+            bucket_count: 2,
+            segment_size_bytes: 64 << 10,
+            min_free_bytes: 0,
+            ..DatabaseOptions::default()
+        };
+        let options = NodeOptions::new(dir.to_owned(), database, Beginning::Alone { factor: 3 });
+        let node = Node::open(io.clone(), NodeId(1), options).await?;
+        let starts = node.logs.iter().map(|log| log.take_start().unwrap());
+        let starts = starts.map(|start| (start.replica, start.standing));
+        assert_eq!(starts.collect::<Vec<_>>(), expected);
+        node.database.close().await;
+        Ok(())
+    }
+
+    /// Returns the expected state of a bucket's log: sound if its segment header is all zeros, and otherwise damaged.
+    /// These tests never write a header, but a disk that tears sectors can leave garbage there while the segment is
+    /// zero-filled. Recovery must report the garbage, because it looks like bit rot in the first acknowledged batch.
+    fn expected_standing(host: &SimHost, bucket: u16) -> Standing {
+        let segment = host.current_image(format!("{DIR}/buckets/{bucket:05}/0000000001.seg"));
+        if segment.is_none_or(|bytes| bytes.iter().take(64).all(|byte| *byte == 0)) {
+            return Standing::Sound;
+        }
+        assert_eq!(host.config().sectors, SectorWrites::Torn);
+        let cause = "the segment header is corrupt in segment 1 at offset 0".to_owned();
+        Standing::Damaged { cause }
+    }
+
+    /// Cuts the power at disk operation number `operation` in two consecutive startups, and then starts normally.
+    /// Returns true if the first startup was interrupted.
+    async fn interrupt_first_starts(host: SimHost, operation: u64) -> Result<bool, StartError> {
+        for attempt in 0..2 {
+            let io = host.boot();
+            host.crash_at(CrashPoint::Completion(operation), CrashKind::Power);
+            let started = host.until_crash(start_first_node(&host, &io)).await;
+            if host.is_up() {
+                return started.transpose().map(|_| attempt > 0);
+            }
+        }
+        start_first_node(&host, &host.boot()).await.map(|()| true)
+    }
+
+    #[test]
+    fn a_first_node_finishes_creating_its_directory_after_a_power_loss() {
+        let disks = |seed| [SectorWrites::Atomic, SectorWrites::Torn].map(|it| (seed, it));
+        for (seed, sectors) in (0..search_size(2, 20)).flat_map(disks) {
+            let metadata = if seed % 2 == 0 { Metadata::Journal } else { Metadata::Loose };
+            for operation in 1.. {
+                let config = SimConfig { metadata, sectors, ..SimConfig::default() };
+                let seed = seed * 1_000 + operation;
+                let hit = run_with(seed, config, |host| interrupt_first_starts(host, operation));
+                if !hit.unwrap_or_else(|error| panic!("seed {seed}: {error}")) {
+                    assert!(operation > 20, "a startup has more disk operations than {operation}");
+                    break;
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn a_first_node_replaces_a_state_file_whose_first_write_was_lost_or_torn() {
+        for content in [&[][..], &[0; 8192], &[7; 8192]] {
+            run_with(1, SimConfig::default(), |host| async move {
+                start_first_node(&host, &host.boot()).await.unwrap();
+                host.kill();
+                for (path, _) in host.files() {
+                    let is_later =
+                        path.starts_with("/data/buckets/00000") || path.ends_with("cluster");
+                    assert!(!is_later || host.remove_file(path));
+                }
+                let state = "/data/buckets/00000/state";
+                host.put_file(state, content);
+                start_first_node(&host, &host.boot()).await.unwrap();
+                assert_ne!(host.durable_image(state).unwrap(), content);
+            });
+        }
+    }
+}

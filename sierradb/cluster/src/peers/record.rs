@@ -1,0 +1,324 @@
+//! The file `cluster` of a data directory: the node's identity, and the members that it trusts.
+//!
+//! Text, whose last line is the CRC-32C of what is before it. Replaced whole: temporary file, sync, rename, directory
+//! sync.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use bytes::{Bytes, BytesMut};
+use serde::{Deserialize, Serialize};
+use sierradb::limits::MAX_TIMESTAMP_NS;
+use sierradb_io::{DiskError, DiskErrorKind, Fut, Io, NodeId, OpenOptions, TaskName};
+use tokio::sync::oneshot;
+use uuid::Uuid;
+
+use crate::base::limits::REMEMBERED_LIVES;
+use crate::topology::table::Table;
+use crate::topology::zone::Zones;
+
+/// File name inside the data directory.
+const NAME: &str = "cluster";
+
+/// The maximum number of bytes that are read from the `cluster` file.
+const MAX_BYTES: usize = 32 << 20;
+
+/// The contents of the file `cluster`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Record {
+    /// The file format. It becomes 2 once the members differ from the configured ones, so that older versions refuse
+    /// the file.
+    format: u32,
+    /// This node's id.
+    pub(crate) node: u32,
+    /// A random id of this data directory.
+    pub(crate) incarnation: Uuid,
+    /// The number of startups of this directory.
+    pub(crate) boot: u64,
+    /// Random ids of the most recent startups, the current one last.
+    pub(crate) lives: Vec<u64>,
+    /// Whether `sierradb recover` is in progress. The directory is then no longer a member.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_recovering: bool,
+    /// Whether an existing cluster lists a different data directory for this node. This directory must then wait to
+    /// replace the listed one, and cannot create a new cluster.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_stand_in: bool,
+    /// Whether another process has stayed in the cluster with a copy of this directory. This directory is then stale
+    /// and can never be started again.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_outrun: bool,
+    /// Whether the directory is new and its server has not yet compared its authentication settings with its peers'
+    /// settings.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_access_unchecked: bool,
+    /// The cluster name received when joining. It is used if the settings have none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) cluster_name: Option<String>,
+    /// The cluster's order clock (the clock that orders events across buckets) when this directory founded or joined
+    /// the cluster. Every startup advances the local order clock to at least this value. It is saved here because the
+    /// logs may not contain it: a single server serves `EALL ... ORDERED` without logging its clock.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) first_order_ns: Option<u64>,
+    /// All members by node id. Empty until the cluster has formed.
+    pub(crate) members: BTreeMap<String, Member>,
+    /// The latest node table (list of cluster members) that this node knows. Release 0.4.0 does not write this field.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) table: Option<Table>,
+    /// The zones of `table`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    zones: Option<Zones>,
+}
+
+/// The last known state of a member.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Member {
+    /// The id of the member's data directory.
+    pub(crate) incarnation: Uuid,
+    /// The member's highest known startup count.
+    pub(crate) boot: u64,
+    /// The random id of the member's latest known startup. A directory whose startup history lacks this id is an older
+    /// copy.
+    pub(crate) life: u64,
+    /// The member's last known address. Recorded only once the node table has changed.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub(crate) address: String,
+    /// The transport key that the member presented with its first greeting; empty if the transport has no keys.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub(crate) key: String,
+}
+
+/// An error from reading or writing the record.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum RecordError {
+    #[error(transparent)]
+    Disk(#[from] DiskError),
+    #[error("the file `{NAME}` in the data directory is unusable: {cause}")]
+    Damaged { cause: String },
+}
+
+impl Record {
+    /// Creates the record of a directory that has not joined a cluster.
+    pub(crate) fn fresh(node: NodeId, incarnation: Uuid) -> Self {
+        Self {
+            format: 1,
+            node: node.0,
+            incarnation,
+            boot: 0,
+            lives: Vec::new(),
+            is_recovering: false,
+            is_stand_in: false,
+            is_outrun: false,
+            is_access_unchecked: false,
+            cluster_name: None,
+            first_order_ns: None,
+            members: BTreeMap::new(),
+            table: None,
+            zones: None,
+        }
+    }
+
+    /// Reads the record in `dir`, if there is one.
+    pub(crate) async fn load(io: &Io, dir: &Path) -> Result<Option<Self>, RecordError> {
+        let (world, dir) = (io.clone(), dir.to_owned());
+        let read = on_own_thread(io, async move { Self::read(&world, &dir).await });
+        read.await.unwrap_or_else(|| Err(RecordError::Damaged { cause: "interrupted".into() }))
+    }
+
+    /// Increments the startup count, and adds a random id for this startup to `lives`.
+    pub(crate) fn begin_life(&mut self, io: &Io) {
+        self.boot += 1;
+        self.lives.push(u32::from_le_bytes(chance(io)).into());
+        let forgotten = self.lives.len().saturating_sub(REMEMBERED_LIVES);
+        self.lives.drain(..forgotten);
+    }
+
+    /// Raises [`Self::first_order_ns`] to `time_ns`.
+    pub(crate) fn raise_first_order(&mut self, time_ns: u64) {
+        let time_ns = Some(time_ns.min(MAX_TIMESTAMP_NS)).filter(|it| *it > 0);
+        self.first_order_ns = self.first_order_ns.max(time_ns);
+    }
+
+    /// Adopts `table`, and keeps the details of members whose directory is unchanged.
+    pub(crate) fn set_table(&mut self, table: Table) {
+        let mut before = std::mem::take(&mut self.members);
+        for row in &table.rows {
+            let (name, incarnation) = (row.node().0.to_string(), row.incarnation);
+            let known = before.remove(&name).filter(|it| it.incarnation == incarnation);
+            self.members.insert(name, known.unwrap_or(Member { incarnation, ..Member::default() }));
+        }
+        self.format = if table.version > 0 { 2 } else { self.format };
+        self.zones.clone_from(&table.zones);
+        self.table = Some(table);
+    }
+
+    pub(crate) fn member(&mut self, node: NodeId) -> Option<&mut Member> {
+        self.members.get_mut(&node.0.to_string())
+    }
+
+    /// Returns the other members, each with its last known address, which may be empty.
+    pub(crate) fn peers(&self) -> Vec<(NodeId, String)> {
+        let peer =
+            |(name, it): (&String, &Member)| Some((NodeId(name.parse().ok()?), it.address.clone()));
+        let mut peers: Vec<_> = self.members.iter().filter_map(peer).collect();
+        peers.retain(|(node, _)| node.0 != self.node);
+        peers.sort_unstable();
+        peers
+    }
+
+    /// Returns the data directory id (incarnation) of each member, by node id.
+    pub(crate) fn directories(&self) -> BTreeMap<u32, Uuid> {
+        let number = |name: &String| name.parse().unwrap_or(0);
+        self.members.iter().map(|(name, it)| (number(name), it.incarnation)).collect()
+    }
+
+    /// Returns the id of the cluster's database.
+    pub(crate) fn identity(&self) -> Uuid {
+        let stored = self.table.as_ref().map(|table| table.charter.identity);
+        stored.unwrap_or_else(|| identity_of(&self.directories()))
+    }
+
+    /// Marks the directory as being recovered, so that neither this release nor an older one starts a cluster node on
+    /// it.
+    pub(crate) fn begin_recovery(&mut self) {
+        (self.format, self.is_recovering) = (2, true);
+    }
+
+    /// Deletes the record in `dir`. Durable on return.
+    pub(crate) async fn remove(io: &Io, dir: &Path) -> Result<(), DiskError> {
+        io.disk().remove(&dir.join(NAME)).await?;
+        io.disk().sync_dir(dir).await
+    }
+
+    async fn read(io: &Io, dir: &Path) -> Result<Option<Self>, RecordError> {
+        let file = match io.disk().open(&dir.join(NAME), OpenOptions::READ).await {
+            Err(error) if error.kind == DiskErrorKind::NotFound => return Ok(None),
+            file => file?,
+        };
+        let len = usize::try_from(file.len().await?).unwrap_or(MAX_BYTES).min(MAX_BYTES);
+        let (bytes, read) = file.read_at(BytesMut::zeroed(len), 0).await;
+        read?;
+        Self::decode(&bytes).map(Some).map_err(|cause| RecordError::Damaged { cause })
+    }
+
+    pub(crate) fn decode(bytes: &[u8]) -> Result<Self, String> {
+        let text = std::str::from_utf8(bytes).map_err(|error| error.to_string())?;
+        let (content, last) = text.trim_end().rsplit_once('\n').ok_or("the file is truncated")?;
+        let actual = format!("# crc32c {:08x}", crc32c::crc32c(content.as_bytes()));
+        if last != actual {
+            return Err(format!("bad checksum: last line is {last:?}, expected {actual:?}"));
+        }
+        let mut record: Self = toml::from_str(content).map_err(|error| error.to_string())?;
+        if !(1..=2).contains(&record.format) {
+            return Err(format!("it has format {}, this version reads 1 and 2", record.format));
+        }
+        record.table = record.table.map(|table| table.with_zones(record.zones.clone()));
+        Ok(record)
+    }
+
+    pub(crate) fn encode(&self) -> Bytes {
+        let content = toml::to_string(self).expect("a record is plain data");
+        let content = content.trim_end();
+        Bytes::from(format!("{content}\n# crc32c {:08x}\n", crc32c::crc32c(content.as_bytes())))
+    }
+
+    /// Replaces the record in `dir`. Durable on return.
+    pub(crate) async fn store(&self, io: &Io, dir: &Path) -> Result<(), RecordError> {
+        self.store_holding(io, dir, ()).await
+    }
+
+    /// Like [`Self::store`], but keeps `lock` until the write has ended, even if the caller is cancelled. Startup passes
+    /// its database, so that the directory stays locked.
+    pub(crate) async fn store_holding(
+        &self,
+        io: &Io,
+        dir: &Path,
+        lock: impl Send + 'static,
+    ) -> Result<(), RecordError> {
+        let (world, dir, bytes) = (io.clone(), dir.to_owned(), self.encode());
+        let stored = on_own_thread(io, async move {
+            let _lock = lock;
+            world.replace_file(&dir, NAME, bytes).await
+        });
+        let interrupted = || RecordError::Damaged { cause: "interrupted".into() };
+        Ok(stored.await.ok_or_else(interrupted)??)
+    }
+
+    /// Whether this directory has founded or joined a cluster.
+    pub(crate) fn is_formed(&self) -> bool {
+        !self.members.is_empty()
+    }
+}
+
+/// Returns a random id for a new directory or cluster.
+pub fn new_name(io: &Io) -> Uuid {
+    uuid::Builder::from_random_bytes(chance(io)).into_uuid()
+}
+
+/// Derives the database id from the data directory ids of a cluster's founding nodes.
+pub(crate) fn identity_of(directories: &BTreeMap<u32, Uuid>) -> Uuid {
+    Uuid::from_u128(directories.values().fold(0, |all, it| all ^ it.as_u128()))
+}
+
+fn chance<const LEN: usize>(io: &Io) -> [u8; LEN] {
+    let mut bytes = [0; LEN];
+    io.entropy().fill_secret(&mut bytes);
+    bytes
+}
+
+/// Runs `work` on a dedicated thread that may block on the disk. Returns `None` if the node stops meanwhile.
+async fn on_own_thread<T: Send + 'static>(
+    io: &Io,
+    work: impl Future<Output = T> + Send + 'static,
+) -> Option<T> {
+    let (tell, told) = oneshot::channel();
+    let body: Fut<'static, ()> = Box::pin(async move {
+        drop(tell.send(work.await)); // the caller may have given up
+    });
+    io.spawner().dedicated(TaskName { role: "record", key: 0 }, body);
+    told.await.ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use sierradb_io::DiskOp;
+    use sierradb_io::sim::{Fault, OpFault, Target, run};
+
+    use super::*;
+
+    #[test]
+    fn a_record_round_trips_and_corruption_is_detected() {
+        let mut record = Record::fresh(NodeId(1), Uuid::from_u128(1));
+        record.set_table(crate::topology::table::tests::table(3, 3));
+        let member = record.member(NodeId(2)).unwrap();
+        (member.boot, member.address) = (7, "/ip4/10.0.0.2/tcp/9191".to_owned());
+        let bytes = record.encode();
+        assert_eq!(Record::decode(&bytes), Ok(record));
+        let damaged = String::from_utf8(bytes.to_vec()).unwrap().replace("boot = 7", "boot = 8");
+        assert!(Record::decode(damaged.as_bytes()).is_err());
+    }
+
+    #[test]
+    fn a_failed_record_write_can_be_retried() {
+        run(1, |host| async move {
+            let (io, dir) = (host.boot(), Path::new("/data"));
+            io.disk().create_dir(dir).await.unwrap();
+            let record = Record::fresh(NodeId(1), Uuid::from_u128(1));
+            for op in [DiskOp::Write, DiskOp::Sync] {
+                let target = Target::Suffix(format!("{NAME}.tmp"));
+                host.inject(Fault::On { op, target, after: 0, fault: OpFault::Eio });
+                assert!(record.store(&io, dir).await.is_err());
+                record.store(&io, dir).await.unwrap();
+            }
+        });
+    }
+
+    #[test]
+    fn a_cluster_file_with_a_newer_format_version_is_refused() {
+        let mut record = Record::fresh(NodeId(1), Uuid::from_u128(1));
+        record.set_table(crate::topology::table::tests::table(3, 3));
+        record.format = 3;
+        let error = Record::decode(&record.encode()).unwrap_err();
+        assert_eq!(error, "it has format 3, this version reads 1 and 2");
+    }
+}

@@ -1,0 +1,618 @@
+//! Decides which peers to trust: a peer must have the directory that the [table](crate::topology::table) lists, the key that it
+//! first presented, and no sign of a rollback.
+//!
+//! A node with a different directory, or an older copy of its own, has lost votes and acknowledged entries. It is
+//! refused with a specific reason, and the others continue without it. Greetings carry the table, so a node that was
+//! down learns about new members from those members.
+
+mod recompute;
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
+use bytes::Bytes;
+use serde::{Deserialize, Deserializer, Serialize};
+use sierradb::Feature;
+use sierradb_io::{ClusterLink, Io, LinkEpoch, Mono, NodeId, Proof, mutant};
+use uuid::Uuid;
+
+use super::record::{Member, Record};
+use crate::base::ids::index_of;
+use crate::base::limits::NOTE_AGAIN;
+use crate::message::access::{Access, Secret};
+use crate::message::rpc::{Content, Envelope};
+use crate::node::start::NodeOptions;
+use crate::topology::table::Table;
+use crate::topology::zone::{Zone, Zones};
+
+/// The inter-node protocol version, which determines the messages that a node understands. A release that adds a kind
+/// of message increments it. Releases that send no version are treated as version 0.
+const PROTOCOL: u32 = 3;
+
+/// The reason for refusing a peer temporarily, when this node could not yet save the details from the peer's greeting.
+pub(crate) const NOT_NOTED: &str = "NOT_NOTED";
+
+/// The reason for refusing a peer that runs on an older copy of its data directory.
+pub(crate) const BOOT_WENT_BACK: &str = "BOOT_WENT_BACK";
+
+/// The reason for refusing a peer when another process is connected with the same node id. The id of that process's
+/// data directory follows this prefix.
+pub(crate) const NODE_ID_TAKEN: &str = "NODE_ID_TAKEN ";
+
+/// The reason for refusing a peer when one of the two nodes has enabled a feature that the other node's release lacks.
+pub(crate) const FEATURE_UNSUPPORTED: &str = "FEATURE_UNSUPPORTED";
+
+/// The reason for refusing a peer whose transport key differs from the key recorded for it.
+const KEY_CHANGED: &str = "KEY_CHANGED";
+
+/// The message with which a node identifies itself on every new link.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Greeting {
+    pub(crate) incarnation: Uuid,
+    pub(crate) boot: u64,
+    /// The random ids of the sender's most recent startups.
+    pub(crate) lives: Vec<u64>,
+    /// The data directory id of each member, by node id. Empty if the sender has no cluster yet.
+    pub(crate) members: BTreeMap<u32, Uuid>,
+    /// The address on which the sender serves clients.
+    pub(crate) client_address: String,
+    /// Whether the sender wants a greeting in reply.
+    pub(crate) asks_back: bool,
+    /// The fields added in release 0.5.0. Release 0.4.0 neither sends nor reads them.
+    #[serde(deserialize_with = "if_there")]
+    pub(crate) sequel: Option<Sequel>,
+    /// The fields added in protocol version 1. Release 0.5.0 neither sends nor reads them.
+    #[serde(deserialize_with = "if_there")]
+    pub(crate) extras: Option<Extras>,
+    /// The zones. Release 0.6.0 neither sends nor reads them.
+    #[serde(deserialize_with = "if_there")]
+    pub(crate) zones: Option<ZoneTrailer>,
+}
+
+/// The part of a greeting that is sent by releases which support zones.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub(crate) struct ZoneTrailer {
+    /// The zone that the sender was started with.
+    own: Option<Zone>,
+    /// The zones of the sender's node table.
+    pub(crate) table: Option<Zones>,
+}
+
+/// The part of a greeting that nodes send from protocol 1 on.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Extras {
+    /// The sender's [`PROTOCOL`].
+    protocol: u32,
+    /// Whether an existing cluster lists another directory for the sender, which therefore cannot found a cluster.
+    pub(crate) is_stand_in: bool,
+    pub(crate) cluster_name: String,
+    /// The sender's authentication settings; `None` until its server has published them.
+    pub(crate) access: Option<Access>,
+    /// Whether the sender asks for the receiver's user definitions.
+    pub(crate) wants_users: bool,
+    /// The sender's user definitions. They are sent only to a trusted peer that has asked for them.
+    pub(crate) users: Option<Secret>,
+    /// The names of the features that the sender's release has.
+    pub(crate) supported: Vec<String>,
+    /// The names of the features that the sender has enabled.
+    pub(crate) enabled: Vec<String>,
+    /// The sender's order clock (the clock that orders events across buckets). Nodes that join a former single server
+    /// cannot recover it from the logs, because a single server serves `EALL ... ORDERED` without logging its clock.
+    pub(crate) order_clock_ns: u64,
+}
+
+/// The part of a greeting that is sent by versions which support membership changes.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Sequel {
+    /// The sender's node table, if it belongs to a cluster.
+    pub(crate) table: Option<Table>,
+}
+
+/// Deserializes an optional field at the end of a message. Returns `None` if it is missing, as in messages from earlier
+/// releases.
+pub(crate) fn if_there<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
+    deserializer: D,
+) -> Result<Option<T>, D::Error> {
+    Ok(Option::deserialize(deserializer).unwrap_or(None))
+}
+
+impl Greeting {
+    /// Creates a greeting from this node's record. It asks for a greeting in reply.
+    pub(crate) fn new(record: &Record, options: &NodeOptions) -> Self {
+        Self {
+            incarnation: record.incarnation,
+            boot: record.boot,
+            lives: record.lives.clone(),
+            members: record.directories(),
+            client_address: options.client_address.clone(),
+            asks_back: true,
+            sequel: Some(Sequel { table: record.table.clone() }),
+            extras: Some(Extras {
+                protocol: PROTOCOL,
+                is_stand_in: record.is_stand_in,
+                cluster_name: options.cluster_name.clone(),
+                access: None,
+                wants_users: false,
+                users: None,
+                supported: Feature::KNOWN.iter().map(|it| it.name().to_owned()).collect(),
+                enabled: Vec::new(),
+                order_clock_ns: 0,
+            }),
+            zones: Some(ZoneTrailer {
+                own: options.zone.clone(),
+                table: record.table.as_ref().and_then(|table| table.zones.clone()),
+            }),
+        }
+    }
+
+    /// Replaces the node table that the greeting carries.
+    pub(crate) fn set_table(&mut self, table: &Table) {
+        self.members = table.rows.iter().map(|row| (row.node().0, row.incarnation)).collect();
+        self.sequel = Some(Sequel { table: Some(table.clone()) });
+        self.zones.iter_mut().for_each(|it| it.table.clone_from(&table.zones));
+    }
+
+    pub(crate) fn encode(self) -> Bytes {
+        Envelope { number: 0, content: Content::Greeting(self) }.encode()
+    }
+
+    /// Returns the refusal for any other process that claims the node id of this greeting's sender.
+    pub(crate) fn rejection_of_rivals(&self) -> Bytes {
+        let reason = format!("{NODE_ID_TAKEN}{}", self.incarnation);
+        Envelope { number: 0, content: Content::Dismissed { reason } }.encode()
+    }
+
+    pub(crate) fn is_stand_in(&self) -> bool {
+        self.extras.as_ref().is_some_and(|extras| extras.is_stand_in)
+    }
+
+    /// Whether the sender's version is too old to support membership changes.
+    pub(crate) fn is_outdated(&self) -> bool {
+        self.sequel.is_none()
+    }
+
+    /// Returns the sender's [`PROTOCOL`].
+    pub(crate) fn protocol(&self) -> u32 {
+        self.extras.as_ref().map_or(0, |extras| extras.protocol)
+    }
+
+    /// Returns the greeting as release 0.5.0, which has protocol 0, reads and sends it.
+    pub(crate) fn without_extras(self) -> Self {
+        Self { extras: None, zones: None, ..self }
+    }
+
+    /// Returns the sender's order clock, or 0 if the sender's release does not send one.
+    pub(crate) fn order_clock_ns(&self) -> u64 {
+        self.extras.as_ref().map_or(0, |extras| extras.order_clock_ns)
+    }
+
+    /// Returns the sender's data directory id if the sender has no cluster yet and is waiting to join one.
+    pub(crate) fn newcomer(&self) -> Option<Uuid> {
+        (self.members.is_empty() && !self.is_outdated()).then_some(self.incarnation)
+    }
+
+    /// Returns the zone that the sender was started with.
+    pub(crate) fn zone(&self) -> Option<&Zone> {
+        self.zones.as_ref()?.own.as_ref()
+    }
+
+    /// Returns the sender's node table, including its zones.
+    pub(crate) fn table(&self) -> Option<Table> {
+        let zones = self.zones.as_ref().and_then(|it| it.table.clone());
+        Some(self.sequel.as_ref()?.table.clone()?.with_zones(zones))
+    }
+
+    /// Returns true if the sender's startup history includes the last startup recorded in `known`. Also true if `known`
+    /// records no startup, or one that is too old to be in the history.
+    fn remembers(&self, known: &Member) -> bool {
+        let Some(since) = self.boot.checked_sub(known.boot) else { return false };
+        let since = usize::try_from(since).unwrap_or(usize::MAX);
+        known.boot == 0 || self.lives.iter().rev().nth(since).is_none_or(|life| *life == known.life)
+    }
+}
+
+/// Tracks the peers that this node trusts, and owns the cluster record.
+pub(crate) struct Trust {
+    io: Io,
+    dir: PathBuf,
+    /// The contents of the `cluster` file. They always include a node table.
+    record: Record,
+    /// Whether the node table is saved on disk. A table derived from the configuration is saved only after a peer has
+    /// confirmed it.
+    pub(crate) is_table_noted: bool,
+    /// The trusted peers, each with the epoch of the connection on which its greeting was accepted.
+    trusted: BTreeMap<NodeId, LinkEpoch>,
+    /// For each peer, the connection of its latest greeting. A refused peer keeps greeting, so a refusal is logged only
+    /// for the first greeting on a connection.
+    told: BTreeMap<NodeId, LinkEpoch>,
+    /// Links on which [`Self::refuse`] has logged a refusal, so that it logs only once per link.
+    withdrawn: BTreeMap<NodeId, LinkEpoch>,
+    /// The earliest time to retry after the record could not be written.
+    note_again: Mono,
+}
+
+impl Trust {
+    /// Creates the state with the peers that are already `trusted`. `record` must contain a table.
+    pub(crate) fn new(
+        io: Io,
+        dir: PathBuf,
+        record: Record,
+        trusted: BTreeMap<NodeId, LinkEpoch>,
+    ) -> Self {
+        io.recompute(|_| record.table.iter().for_each(Table::check_wish));
+        Self {
+            io,
+            dir,
+            record,
+            is_table_noted: true,
+            trusted,
+            told: BTreeMap::new(),
+            withdrawn: BTreeMap::new(),
+            note_again: Mono(0),
+        }
+    }
+
+    pub(crate) fn table(&self) -> &Table {
+        self.record.table.as_ref().expect("trust begins with a table")
+    }
+
+    /// Returns true if the node table lists this node with its current data directory.
+    pub(crate) fn is_member(&self) -> bool {
+        self.table().knows(NodeId(self.record.node), self.record.incarnation)
+            || mutant!(self.io, stranger_trusted)
+    }
+
+    pub(crate) fn record(&self) -> &Record {
+        &self.record
+    }
+
+    /// Whether `reason` says that another process is running with a copy of this directory.
+    pub(crate) fn names_own_copy(&self, reason: &str) -> bool {
+        let holder = reason.strip_prefix(NODE_ID_TAKEN).and_then(|it| it.parse().ok());
+        holder == Some(self.record.incarnation)
+    }
+
+    /// Marks this data directory as a stale copy in the `cluster` file. If saving fails, peers refuse the directory
+    /// again at its next startup.
+    pub(crate) async fn note_outrun(&mut self) {
+        let mut next = self.record.clone();
+        next.is_outrun = true;
+        self.note(next).await.unwrap_or_default();
+    }
+
+    /// Records that the server has compared its authentication settings with its peers' settings. If saving fails, the
+    /// server compares them again at its next startup.
+    pub(crate) async fn note_access_checked(&mut self) {
+        let mut next = self.record.clone();
+        next.is_access_unchecked = false;
+        self.note(next).await.unwrap_or_default();
+    }
+
+    /// Adopts a committed node table if it is newer than the current one, and durably saves it in the `cluster` file.
+    ///
+    /// # Errors
+    /// Fails with [`NOT_NOTED`] if the file cannot be saved.
+    pub(crate) async fn adopt(
+        &mut self,
+        table: &Table,
+        link: &dyn ClusterLink,
+    ) -> Result<(), &'static str> {
+        if !table.follows(self.table()) {
+            return Ok(());
+        }
+        let (mut next, mut trusted) = (self.record.clone(), self.trusted.clone());
+        next.set_table(table.clone());
+        self.io.recompute(|_| self.check_adopted(&next));
+        trusted.retain(|node, _| {
+            self.table().row(*node).is_some_and(|row| table.knows(*node, row.incarnation))
+        });
+        for (node, epoch) in &trusted {
+            // Save the address only if the trusted link is still open. A newer link with the same node id may come from
+            // a refused copy of the node.
+            let is_same_link = !matches!(link.proof_of(*node, *epoch), Proof::Gone);
+            let address = link.address_of(*node).filter(|_| is_same_link);
+            if let Some((member, address)) = next.member(*node).zip(address) {
+                member.address = address;
+            }
+        }
+        self.note(next).await?;
+        self.trusted = trusted;
+        Ok(())
+    }
+
+    /// Checks a peer's greeting and trusts the peer on this link. Returns its startup count.
+    ///
+    /// # Errors
+    /// Fails with the reason why the peer is refused.
+    pub(crate) async fn hear(
+        &mut self,
+        peer: NodeId,
+        epoch: LinkEpoch,
+        greeting: &Greeting,
+        link: &dyn ClusterLink,
+    ) -> Result<u64, &'static str> {
+        let key = match link.proof_of(peer, epoch) {
+            Proof::Key(key) => Some(key),
+            Proof::Nothing => None,
+            Proof::Gone => return Err(NOT_NOTED),
+        };
+        let is_news = self.told.insert(peer, epoch) != Some(epoch);
+        if key.as_ref().is_some_and(|key| self.is_impostor(peer, greeting, key)) {
+            if is_news {
+                tell_refusal(index_of(peer), KEY_CHANGED, greeting);
+            }
+            return Err(KEY_CHANGED);
+        }
+        if let Some(table) = greeting.table() {
+            self.adopt(&table, link).await?;
+        }
+        let known = self.record.member(peer).cloned();
+        let known = self.check(known, greeting).inspect_err(|reason| {
+            if is_news {
+                tell_refusal(index_of(peer), reason, greeting);
+            }
+        })?;
+        let mut member = Member { key: key.unwrap_or_else(|| known.key.clone()), ..known.clone() };
+        if greeting.boot > member.boot {
+            member.boot = greeting.boot;
+            member.life = greeting.lives.last().copied().unwrap_or(0);
+        }
+        // Save the address, because the configuration lists only the founders.
+        if let Some(address) = link.address_of(peer).filter(|_| self.table().version > 0) {
+            member.address = address;
+        }
+        if member != known || !self.is_table_noted {
+            let mut next = self.record.clone();
+            next.members.insert(peer.0.to_string(), member);
+            self.note(next).await?;
+        }
+        self.trusted.insert(peer, epoch);
+        self.io.recompute(|_| self.check_heard(peer, greeting));
+        Ok(greeting.boot)
+    }
+
+    /// Stops trusting a peer that [`Self::hear`] has just accepted, and logs `reason` once per connection, unless the
+    /// refusal is temporary.
+    pub(crate) fn refuse(
+        &mut self,
+        peer: NodeId,
+        epoch: LinkEpoch,
+        reason: &str,
+        greeting: &Greeting,
+    ) {
+        self.trusted.remove(&peer);
+        if reason != NOT_NOTED && self.withdrawn.insert(peer, epoch) != Some(epoch) {
+            tell_refusal(index_of(peer), reason, greeting);
+        }
+    }
+
+    /// Returns true if the peer claims its recorded data directory id, but presents a transport key other than the
+    /// recorded key.
+    fn is_impostor(&mut self, peer: NodeId, greeting: &Greeting, key: &str) -> bool {
+        let known = self.record.member(peer).filter(|it| it.incarnation == greeting.incarnation);
+        known.is_some_and(|known| !known.key.is_empty() && known.key != key)
+    }
+
+    /// Checks that a greeting comes from the recorded directory of its node, and not from an older copy.
+    fn check(&self, known: Option<Member>, greeting: &Greeting) -> Result<Member, &'static str> {
+        let known = known.ok_or("NO_MEMBER")?;
+        if known.incarnation != greeting.incarnation && !mutant!(self.io, stranger_trusted) {
+            return Err("INCARNATION_CHANGED");
+        }
+        if !greeting.remembers(&known) && !mutant!(self.io, older_copy_trusted) {
+            return Err(BOOT_WENT_BACK);
+        }
+        Ok(known)
+    }
+
+    /// Saves `next` as the `cluster` file and adopts it. Durable on return.
+    async fn note(&mut self, next: Record) -> Result<(), &'static str> {
+        let now = self.io.clock().now();
+        if now < self.note_again {
+            return Err(NOT_NOTED);
+        }
+        if let Err(error) = next.store(&self.io, &self.dir).await {
+            self.note_again = now + NOTE_AGAIN;
+            tracing::error!(%error, "failed to save the file `cluster`; nodes that have joined or restarted cannot work with this node until a retry succeeds. Check the disk");
+            return Err(NOT_NOTED);
+        }
+        (self.record, self.is_table_noted) = (next, true);
+        Ok(())
+    }
+
+    /// Returns the number of startups of this directory.
+    pub(crate) fn boot(&self) -> u64 {
+        self.record.boot
+    }
+
+    /// Returns the trusted peers.
+    pub(crate) fn peers(&self) -> impl Iterator<Item = NodeId> {
+        self.trusted.keys().copied()
+    }
+
+    /// Whether a peer's greeting on this link was accepted.
+    pub(crate) fn is_trusted(&self, peer: NodeId, epoch: LinkEpoch) -> bool {
+        self.trusted.get(&peer) == Some(&epoch)
+    }
+}
+
+fn tell_refusal(index: u32, reason: &str, greeting: &Greeting) {
+    match reason {
+        BOOT_WENT_BACK => tracing::error!(
+            "BOOT_WENT_BACK: refused node {index}: its data directory is an older copy. Start that node on its current directory. If that directory is lost, empty the copy, restart the node and run `sierradb cluster replace {index}`"
+        ),
+        KEY_CHANGED => tracing::error!(
+            "KEY_CHANGED: refused node {index}: its key differs from the recorded one. If its node.key is lost, empty its data directory, restart it and run `sierradb cluster replace {index}`"
+        ),
+        FEATURE_UNSUPPORTED => tracing::error!(
+            "FEATURE_UNSUPPORTED: refused node {index}: the cluster uses a feature that the older of the two releases does not have. Upgrade the node with the older release"
+        ),
+        "NO_MEMBER" => tracing::warn!(
+            "refused node {index}, which is not a member of this cluster; if it was removed, stop its process"
+        ),
+        _ if greeting.newcomer().is_some() => tracing::error!(
+            "{reason}: refused node {index}: its data directory was emptied or replaced. Check that its disk is mounted. If the data is permanently lost, run `sierradb cluster replace {index}`"
+        ),
+        _ => tracing::error!(
+            "{reason}: refused node {index}: its data directory was emptied or replaced. Start that node on its original directory, or see its log"
+        ),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use sierradb_io::sim::Fault;
+    use sierradb_io::{Class, Fut, LinkEvent, SendError};
+
+    use super::*;
+    use crate::topology::table::Amendment;
+    use crate::topology::table::tests::table;
+    use crate::topology::zone::tests::zones;
+
+    /// A link that never delivers anything.
+    struct NoLink;
+
+    impl ClusterLink for NoLink {
+        fn local(&self) -> NodeId {
+            NodeId(1)
+        }
+
+        fn set_peers(&self, _: &[(NodeId, String)]) {}
+
+        fn try_send(&self, _: NodeId, _: Class, _: Bytes) -> Result<(), SendError> {
+            Err(SendError::Down)
+        }
+
+        fn ready(&self, _: NodeId, _: Class) -> Fut<'_, ()> {
+            Box::pin(async {})
+        }
+
+        fn recv(&self) -> Fut<'_, LinkEvent> {
+            Box::pin(std::future::pending())
+        }
+    }
+
+    /// Returns a greeting from node 2 in the format of release 0.4.0.
+    fn greeting(boot: u64, lives: &[u64]) -> Greeting {
+        Greeting {
+            incarnation: Uuid::from_u128(2),
+            boot,
+            lives: lives.to_vec(),
+            members: BTreeMap::new(),
+            client_address: String::new(),
+            asks_back: false,
+            sequel: None,
+            extras: None,
+            zones: None,
+        }
+    }
+
+    /// Returns the `Trust` of node 1 in a three-node cluster.
+    fn trust(io: &Io) -> Trust {
+        let mut record = Record::fresh(NodeId(1), Uuid::from_u128(1));
+        record.set_table(table(3, 3));
+        Trust::new(io.clone(), "/data".into(), record, BTreeMap::new())
+    }
+
+    #[test]
+    fn an_older_directory_copy_is_detected_even_after_restarts() {
+        let known = Member { boot: 7, life: 70, ..Member::default() };
+        let original = [(7, vec![60, 70]), (9, vec![70, 80, 90]), (200, vec![1990, 2000])];
+        for (boot, lives) in original {
+            assert!(greeting(boot, &lives).remembers(&known), "{boot}");
+        }
+        let copies = [(6, vec![60]), (7, vec![60, 71]), (8, vec![60, 71, 81])];
+        for (boot, lives) in copies {
+            assert!(!greeting(boot, &lives).remembers(&known), "{boot}");
+        }
+        let unheard = Member { boot: 0, life: 0, ..known };
+        assert!(greeting(1, &[10]).remembers(&unheard));
+    }
+
+    #[test]
+    fn greetings_are_compatible_with_release_0_4() {
+        let new =
+            Greeting { sequel: Some(Sequel { table: Some(table(3, 3)) }), ..greeting(1, &[9]) };
+        let old = (new.incarnation, 1_u64, vec![9_u64], new.members.clone(), String::new(), false);
+        let bytes = postcard::to_extend(&old, Vec::new()).unwrap();
+        assert_eq!(postcard::from_bytes(&bytes), Ok(greeting(1, &[9])));
+        let bytes = postcard::to_extend(&new, Vec::new()).unwrap();
+        assert_eq!(
+            (postcard::from_bytes(&bytes), postcard::from_bytes(&bytes)),
+            (Ok(old), Ok(new))
+        );
+    }
+
+    #[test]
+    fn greetings_are_compatible_with_release_0_5() {
+        let mut record = Record::fresh(NodeId(1), Uuid::from_u128(1));
+        record.set_table(table(3, 3));
+        let beginning = crate::Beginning::Alone { factor: 3 };
+        let new = Greeting::new(
+            &record,
+            &NodeOptions::new("/data".into(), Default::default(), beginning),
+        );
+        let Greeting { incarnation, boot, lives, members, sequel, .. } = new.clone();
+        let old = (incarnation, boot, lives, members, String::new(), true, sequel);
+        let bytes = postcard::to_extend(&old, Vec::new()).unwrap();
+        assert_eq!(postcard::from_bytes(&bytes), Ok(new.clone().without_extras()));
+        let bytes = postcard::to_extend(&new, Vec::new()).unwrap();
+        assert_eq!(
+            (postcard::from_bytes(&bytes), postcard::from_bytes(&bytes)),
+            (Ok(old), Ok(new))
+        );
+    }
+
+    #[test]
+    fn greetings_carry_zones_and_are_compatible_with_release_0_6() {
+        let mut record = Record::fresh(NodeId(1), Uuid::from_u128(1));
+        record.set_table(table(3, 3).with_zones(Some(zones("abc"))));
+        let beginning = crate::Beginning::Alone { factor: 3 };
+        let mut options = NodeOptions::new("/data".into(), Default::default(), beginning);
+        options.zone = Zone::try_from("d".to_owned()).ok();
+        let bytes = postcard::to_extend(&Greeting::new(&record, &options), Vec::new()).unwrap();
+        let new: Greeting = postcard::from_bytes(&bytes).unwrap();
+        assert_eq!((new.table(), new.zone()), (record.table, options.zone.as_ref()));
+        let Greeting { incarnation, boot, lives, members, sequel, extras, .. } = new.clone();
+        let old = (incarnation, boot, lives, members, String::new(), true, sequel, extras);
+        let old = postcard::to_extend(&old, Vec::new()).unwrap();
+        assert!(bytes.starts_with(&old));
+        assert_eq!(postcard::from_bytes(&old), Ok(Greeting { zones: None, ..new }));
+    }
+
+    #[test]
+    fn a_restarted_peer_is_trusted_only_after_its_restart_is_recorded_on_disk() {
+        sierradb_io::sim::run(1, |host| async move {
+            let (io, peer) = (host.boot(), NodeId(2));
+            host.make_dir("/data");
+            let (mut trust, epoch) = (trust(&io), LinkEpoch(1));
+            let second_start = greeting(2, &[10, 20]);
+            host.inject(Fault::Fill { free_bytes: 0 });
+            for _ in 0..3 {
+                assert_eq!(trust.hear(peer, epoch, &second_start, &NoLink).await, Err(NOT_NOTED));
+                assert!(!trust.is_trusted(peer, LinkEpoch(1)));
+                io.sleep(NOTE_AGAIN).await;
+            }
+            host.inject(Fault::Free);
+            assert_eq!(trust.hear(peer, epoch, &second_start, &NoLink).await, Ok(2));
+            assert!(trust.is_trusted(peer, LinkEpoch(1)));
+        });
+    }
+
+    #[test]
+    fn a_replacement_directory_is_trusted_and_the_old_one_is_refused() {
+        sierradb_io::sim::run(1, |host| async move {
+            let (io, peer, incarnation) = (host.boot(), NodeId(2), Uuid::from_u128(22));
+            host.make_dir("/data");
+            let (mut trust, old) = (trust(&io), greeting(1, &[10]));
+            assert_eq!(trust.hear(peer, LinkEpoch(1), &old, &NoLink).await, Ok(1));
+            let next = table(3, 3).amended(Amendment::Replace { node: 2, incarnation });
+            let table = Table::decode(50, &next.unwrap().unwrap().encode());
+            let new = Greeting { incarnation, sequel: Some(Sequel { table }), ..old.clone() };
+            assert_eq!(trust.hear(peer, LinkEpoch(2), &new, &NoLink).await, Ok(1));
+            let refused = trust.hear(peer, LinkEpoch(3), &old, &NoLink).await;
+            assert_eq!(refused, Err("INCARNATION_CHANGED"));
+            assert!(![1, 3].into_iter().any(|epoch| trust.is_trusted(peer, LinkEpoch(epoch))));
+        });
+    }
+}

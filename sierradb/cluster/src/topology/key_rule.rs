@@ -1,0 +1,99 @@
+//! Records a cluster's key rule (how partition keys are derived from stream ids), which is fixed when the cluster is
+//! created.
+//!
+//! The id of a cluster with `braces` or `single` begins with a fixed prefix. Every welcome message, greeting and `cluster`
+//! file carries that id. So a node knows the rule as soon as it is a member, even if it has no peer to ask and its
+//! manifest was rebuilt.
+//!
+//! A backup contains only the logs. The founding nodes therefore also record the rule in the log of bucket 0 before
+//! they first serve clients.
+
+use sierradb::{Database, Feature, KeyRule};
+use uuid::Uuid;
+
+use super::table::Charter;
+use crate::base::limits::{LEADER_WAIT, WAITING_TOLD};
+use crate::node::handle::Node;
+
+/// The prefixes that mark the key rule in the id of a cluster. Other cluster ids are random or hashes, so they have a
+/// given prefix with a probability of 2^-48.
+const MARKS: [(KeyRule, &[u8; 6]); 2] =
+    [(KeyRule::Braces, b"braces"), (KeyRule::Single, b"single")];
+
+/// Returns the cluster id `id` with its first bytes replaced by the marker of `rule`. The default rule has no marker.
+pub fn with_key_rule(id: u128, rule: KeyRule) -> u128 {
+    let Some((_, mark)) = MARKS.into_iter().find(|it| it.0 == rule) else { return id };
+    let mut bytes = id.to_be_bytes();
+    bytes.iter_mut().zip(mark).for_each(|(byte, mark)| *byte = *mark);
+    u128::from_be_bytes(bytes)
+}
+
+impl Charter {
+    /// Returns the cluster's key rule.
+    pub(crate) fn key_rule(&self) -> KeyRule {
+        let marked = MARKS.into_iter().find(|it| self.cluster.as_bytes().starts_with(it.1));
+        marked.map_or(KeyRule::WholeName, |(rule, _)| rule)
+    }
+
+    /// Adopts the key rule of `database`, for a cluster that is being created from that database.
+    pub(crate) fn take_key_rule(&mut self, database: &Database) {
+        self.cluster = Uuid::from_u128(with_key_rule(self.cluster.as_u128(), database.key_rule()));
+    }
+}
+
+impl Node {
+    /// Makes sure that the log records the partition key rule. Call this before the node serves clients, and before
+    /// [`Node::access_checked`]. In a new cluster with `braces` or `single`, it waits until bucket 0 has stored that
+    /// record.
+    pub async fn record_key_rule(&self) {
+        let shared = &self.shared;
+        let is_alone = shared.layout().table.rows.len() == 1;
+        let is_new = match is_alone {
+            true => shared.database.stats().buckets.iter().all(|bucket| bucket.events == 0),
+            false => self.is_founder() && self.is_access_unchecked(),
+        };
+        let Some(feature) = Feature::of_key_rule(shared.database.key_rule()) else { return };
+        if !(is_new || is_alone) {
+            return;
+        }
+        let mut next_warning = shared.io.clock().now() + WAITING_TOLD;
+        while let Err(error) = self.enable(feature).await {
+            if !is_new {
+                tracing::warn!(%error, "failed to record the key rule in the log, so backups may lack it; repair bucket 0, then restart");
+                return;
+            }
+            if shared.dismissed.is_cancelled() {
+                return; // a refused node cannot store events either
+            }
+            if shared.io.clock().now() >= next_warning {
+                next_warning = shared.io.clock().now() + WAITING_TOLD;
+                tracing::warn!(%error, "failed to record the key rule in the log; retrying. This node serves no clients until that succeeds");
+            }
+            shared.io.sleep(LEADER_WAIT).await;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_cluster_id_encodes_the_key_rule() {
+        let charter = |id| Charter {
+            cluster: Uuid::from_u128(id),
+            identity: Uuid::nil(),
+            founders: 3,
+            factor: 3,
+            partition_count: 4,
+            bucket_count: 4,
+            segment_size_bytes: 1 << 20,
+            max_transaction_bytes: 1 << 10,
+        };
+        assert_eq!(with_key_rule(7, KeyRule::WholeName), 7);
+        for rule in [KeyRule::WholeName, KeyRule::Braces, KeyRule::Single] {
+            assert_eq!(charter(with_key_rule(7, rule)).key_rule(), rule);
+            assert_ne!(with_key_rule(7, rule), with_key_rule(8, rule));
+        }
+    }
+}

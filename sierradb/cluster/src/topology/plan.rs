@@ -1,0 +1,281 @@
+//! Chooses the next step that moves the members of a bucket toward its placement. A pure function of the leader's view.
+//!
+//! No plan is stored, so there is nothing to resume or cancel: a new leader simply evaluates the rules again. Each step
+//! changes one replica, and is taken only if a majority of the voters *after* it is caught up. The first matching rule
+//! applies:
+//!
+//! | | If | Then |
+//! |--:|---|---|
+//! | 1 | a learner is not in the placement, or its node does not hold it | remove it |
+//! | 2 | there are too many voters | remove one outside the placement, or else a follower; a leader hands over instead |
+//! | 3 | a voter is lost, and a learner is caught up | remove the voter; a failed voter leaves before its successor votes |
+//! | 4 | a learner is caught up | promote it; a healthy voter leaves after that, by rule 2 |
+//! | 5 | a node in the placement has no replica | add a learner |
+//! | 6 | the voters have just changed | append them again, so that they are known at startup and a removed one can be deleted |
+//!
+//! A dead voter is replaced first. Until then, no live voter is removed and no successor of one is promoted.
+
+mod recompute;
+
+use std::cmp::Reverse;
+
+use sierradb::replica::{MAX_CHANGED_MEMBERS, Membership};
+use sierradb_io::{MutantFlag, NodeId};
+
+use super::zone::Zones;
+use crate::base::ids::{node_of, replica_id};
+
+/// A leader's view of its bucket.
+pub(crate) struct Situation<'a> {
+    pub(crate) members: &'a Membership,
+    /// The leader's replica.
+    pub(crate) own: u64,
+    /// The nodes that should hold the bucket.
+    pub(crate) wish: &'a [NodeId],
+    /// The target number of voters.
+    pub(crate) voter_count: usize,
+    /// Replicas that have responded recently and are caught up.
+    pub(crate) level: Vec<u64>,
+    /// Unresponsive replicas whose nodes no longer hold them or are not active.
+    pub(crate) lost: Vec<u64>,
+    /// Nodes that can be given a replica now.
+    pub(crate) reachable: &'a [NodeId],
+    pub(crate) zones: Option<&'a Zones>,
+    pub(crate) bugs: Bugs,
+}
+
+/// Deliberate bugs in the membership planning, for mutation testing. All are off without the Cargo feature `mutants`.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Bugs {
+    /// Promotes a single learner at once, which leaves two voters.
+    pub(crate) leaves_two_voters: MutantFlag,
+    /// Removes a healthy voter before its successor is promoted.
+    pub(crate) removes_first: MutantFlag,
+    /// Gives a new replica the id of its node's initial replica.
+    pub(crate) reuses_ids: MutantFlag,
+}
+
+/// One step of moving a bucket's replicas: a membership change, or a leadership transfer that precedes a membership
+/// change.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Step {
+    AddLearner(u64),
+    Promote(u64),
+    Remove(u64),
+    /// Transfer leadership to this voter, which then removes the current leader.
+    HandOver(u64),
+    /// Append the unchanged membership to the log again, to confirm the previous change, which added or removed this
+    /// voter.
+    Confirm(u64),
+}
+
+/// The leader's next step, or the reason why there is none.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Verdict {
+    Take(Step),
+    /// A learner has not caught up yet.
+    Copying(u64),
+    /// A required node is unreachable.
+    AwaitsNode(NodeId),
+    /// Too few voters are caught up for this step.
+    AwaitsMajority(Step),
+    /// This learner is caught up, but is not promoted until a second learner is, so that the number of voters stays
+    /// odd.
+    Learning(u64),
+    /// The members match the target placement.
+    Rest,
+}
+
+impl Step {
+    /// Returns the replica that the step concerns.
+    pub(crate) fn replica(self) -> u64 {
+        let (Self::AddLearner(id)
+        | Self::Promote(id)
+        | Self::Remove(id)
+        | Self::HandOver(id)
+        | Self::Confirm(id)) = self;
+        id
+    }
+
+    /// Returns the membership after this step. Its log index is not updated.
+    pub(crate) fn applied_to(self, members: &Membership) -> Membership {
+        let mut next = repeated(members);
+        match self {
+            Self::AddLearner(id) => next.learners.push(id),
+            Self::Promote(id) => {
+                next.learners.retain(|it| *it != id);
+                next.voters.push(id);
+                next.changed_voter = id;
+            }
+            Self::Remove(id) => {
+                next.changed_voter = if next.voters.contains(&id) { id } else { 0 };
+                next.voters.retain(|it| *it != id);
+                next.learners.retain(|it| *it != id);
+            }
+            Self::HandOver(_) | Self::Confirm(_) => {}
+        }
+        next.voters.sort_unstable();
+        next.learners.sort_unstable();
+        next
+    }
+}
+
+/// Returns a copy of `members` with the next change number and the same replicas.
+pub(crate) fn repeated(members: &Membership) -> Membership {
+    Membership { number: members.number + 1, changed_voter: 0, ..members.clone() }
+}
+
+impl Situation<'_> {
+    pub(crate) fn verdict(&self) -> Verdict {
+        let steps = [
+            self.stray_learner().map(Step::Remove),
+            self.surplus_voter(),
+            self.lost_voter().map(Step::Remove),
+            self.ripe_learner().map(Step::Promote),
+            self.missing()
+                .find(|it| self.reachable.contains(it))
+                .and_then(|it| self.learner_on(it)),
+            Some(self.members.changed_voter).filter(|id| *id != 0).map(Step::Confirm),
+        ];
+        let mut steps = steps.into_iter().flatten().peekable();
+        let first = steps.peek().copied();
+        if let Some(step) = steps.find(|step| self.has_majority(&step.applied_to(self.members))) {
+            return Verdict::Take(step);
+        }
+        let learners = &self.members.learners;
+        let copying = learners.iter().find(|id| !self.level.contains(id));
+        (first.map(Verdict::AwaitsMajority))
+            .or(copying.copied().map(Verdict::Copying))
+            .or(self.missing().next().map(Verdict::AwaitsNode))
+            .or(self.outgoing().and(self.dead_voter()).map(|id| Verdict::AwaitsNode(node_of(id))))
+            .or(learners.first().copied().map(Verdict::Learning))
+            .unwrap_or(Verdict::Rest)
+    }
+
+    fn has_majority(&self, members: &Membership) -> bool {
+        let level = members.voters.iter().filter(|id| self.level.contains(id));
+        2 * level.count() > members.voters.len()
+    }
+
+    /// Whether a replica is in the target placement and not lost.
+    fn stays(&self, id: u64) -> bool {
+        self.wish.contains(&node_of(id)) && !self.lost.contains(&id)
+    }
+
+    /// Whether a node has a voter that is not lost.
+    fn has_voter(&self, node: NodeId) -> bool {
+        self.members.voters.iter().any(|id| node_of(*id) == node && !self.lost.contains(id))
+    }
+
+    fn level_learners(&self) -> impl Iterator<Item = u64> {
+        let learners = self.members.learners.iter().copied();
+        learners.filter(|id| self.level.contains(id) && self.stays(*id))
+    }
+
+    /// Whether a replica is lost, or its node is down.
+    fn is_dead(&self, id: u64) -> bool {
+        let is_there = self.level.contains(&id) || self.reachable.contains(&node_of(id));
+        self.lost.contains(&id) || !is_there
+    }
+
+    fn dead_voter(&self) -> Option<u64> {
+        self.members.voters.iter().copied().find(|id| self.is_dead(*id))
+    }
+
+    /// Returns the best voter to remove among those that are lost or outside the target placement. Prefers lost, then
+    /// dead voters, then those in the zone with the most voters, then lagging ones, and picks the leader last.
+    fn outgoing(&self) -> Option<u64> {
+        let in_zone = |id: u64| {
+            let nodes: Vec<_> = self.members.voters.iter().copied().map(node_of).collect();
+            self.zones.map(|zones| zones.count_with(node_of(id), &nodes))
+        };
+        let outgoing = self.members.voters.iter().copied().filter(|id| !self.stays(*id));
+        outgoing.min_by_key(|id| {
+            (
+                !self.lost.contains(id),
+                !self.is_dead(*id),
+                Reverse(in_zone(*id)),
+                self.level.contains(id),
+                *id == self.own,
+            )
+        })
+    }
+
+    /// Returns the voter to remove next. Returns `None` if that voter is alive while another voter is dead, because the
+    /// dead voter must be replaced first.
+    fn next_to_leave(&self) -> Option<u64> {
+        self.outgoing().filter(|id| self.is_dead(*id) || self.dead_voter().is_none())
+    }
+
+    /// Returns the nodes of the target placement that have no replica.
+    fn missing(&self) -> impl Iterator<Item = NodeId> {
+        let learns = |node| self.members.learners.iter().any(|id| node_of(*id) == node);
+        self.wish.iter().copied().filter(move |node| !self.has_voter(*node) && !learns(*node))
+    }
+
+    fn stray_learner(&self) -> Option<u64> {
+        let mut learners = self.members.learners.iter().copied();
+        learners.find(|id| !self.stays(*id) || self.has_voter(node_of(*id)))
+    }
+
+    fn surplus_voter(&self) -> Option<Step> {
+        let voters = &self.members.voters;
+        let is_early = self.bugs.removes_first.is_on()
+            && voters.len() >= self.voter_count.max(2)
+            && self.level_learners().next().is_some();
+        let is_surplus = voters.len() > self.voter_count;
+        let id = self.next_to_leave().filter(|_| is_surplus || is_early);
+        let id = id.or_else(|| self.spare_follower().filter(|_| is_surplus))?;
+        if id != self.own {
+            return Some(Step::Remove(id));
+        }
+        let mut heirs = voters.iter().copied().filter(|id| self.stays(*id));
+        heirs.find(|id| self.level.contains(id)).map(Step::HandOver)
+    }
+
+    /// Returns a follower to remove if all voters are in the placement and caught up. This is needed when a drain is
+    /// cancelled late and leaves one voter too many. The removed follower's node then gets a learner instead.
+    fn spare_follower(&self) -> Option<u64> {
+        let voters = &self.members.voters;
+        let is_at_rest = voters.iter().all(|id| self.stays(*id) && self.level.contains(id))
+            && !self.bugs.leaves_two_voters.is_on();
+        voters.iter().copied().rfind(|id| *id != self.own).filter(|_| is_at_rest)
+    }
+
+    fn lost_voter(&self) -> Option<u64> {
+        self.level_learners().next()?;
+        let voters = &self.members.voters;
+        // Remove a lost voter only if the bucket has its full number of voters, so that lost voters are replaced one at
+        // a time, or if the lost voter is on the same node as the learner to promote.
+        let is_in_the_way = |id: &&u64| {
+            voters.len() >= self.voter_count
+                || self.level_learners().all(|learner| node_of(learner) == node_of(**id))
+        };
+        voters.iter().filter(|id| self.lost.contains(id)).find(is_in_the_way).copied()
+    }
+
+    fn ripe_learner(&self) -> Option<u64> {
+        let voters = &self.members.voters;
+        let is_free = |id: &u64| voters.iter().all(|voter| node_of(*voter) != node_of(*id));
+        let ripe: Vec<u64> = self.level_learners().filter(is_free).collect();
+        let is_successor = self.next_to_leave().is_some() && voters.len() <= self.voter_count;
+        // Going from one odd number of voters to another requires two ready learners, so that the number does not stay
+        // even.
+        let wanted = self.voter_count.saturating_sub(voters.len());
+        let needed = if voters.len() % 2 == 1 && self.voter_count % 2 == 1 { 2 } else { 1 };
+        let is_growth = wanted > 0 && ripe.len() >= needed;
+        let is_due = is_successor || is_growth || self.bugs.leaves_two_voters.is_on();
+        ripe.first().copied().filter(|_| is_due)
+    }
+
+    fn learner_on(&self, node: NodeId) -> Option<Step> {
+        let first = replica_id(0, node);
+        let is_reused =
+            self.bugs.reuses_ids.is_on() && self.members.replicas().all(|it| it != first);
+        let id = if is_reused { first } else { replica_id(self.members.number + 1, node) };
+        (self.members.replicas().count() < MAX_CHANGED_MEMBERS).then_some(Step::AddLearner(id))
+    }
+}
+
+#[cfg(test)]
+mod tests;
