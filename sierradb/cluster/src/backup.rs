@@ -8,24 +8,50 @@
 use std::sync::Arc;
 
 use futures_util::future::try_join_all;
-use sierradb::backup::{BackupError, Frames, LogPlace, Moment, Origin};
+use sierradb::backup::{BackupError, Frames, LogPlace};
 use sierradb::{Feature, PartitionId, ReadError};
 use sierradb_io::{Class, NodeId, mutant, site};
 
-use crate::base::limits::{CALL_TIMEOUT, HOLD_TIMEOUT, HOLDS};
+use crate::append::forward::AppendRouter;
+use crate::base::context::NodeContext;
+use crate::base::limits::{HOLD_TIMEOUT, HOLDS};
 use crate::message::rpc::{Content, Envelope};
-use crate::node::handle::{Node, Shared};
-use crate::peers::calls::CallId;
+use crate::peers::state::Peers;
+use crate::read::ask::ReadRouter;
+use crate::replication::replicas::Replicas;
 
-impl Origin for Node {
-    async fn moment(&mut self) -> Result<Moment, BackupError> {
-        let events = self.shared.still_counts().await?;
-        Ok(Moment { database: self.identity(), ..self.shared.database.moment_of(events) })
+/// A guard that reopens the append gates of all nodes when dropped.
+struct Hold<'a>(&'a Backups);
+
+impl Drop for Hold<'_> {
+    fn drop(&mut self) {
+        self.0.set_gates(false);
+    }
+}
+
+/// Takes the snapshots of backups, and reads their frames.
+pub(crate) struct Backups {
+    cx: Arc<NodeContext>,
+    peers: Arc<Peers>,
+    replicas: Arc<Replicas>,
+    appends: Arc<AppendRouter>,
+    reads: Arc<ReadRouter>,
+}
+
+impl Backups {
+    pub(crate) fn new(
+        cx: Arc<NodeContext>,
+        peers: Arc<Peers>,
+        replicas: Arc<Replicas>,
+        appends: Arc<AppendRouter>,
+        reads: Arc<ReadRouter>,
+    ) -> Arc<Self> {
+        Arc::new(Self { cx, peers, replicas, appends, reads })
     }
 
-    async fn frames(&mut self, place: LogPlace) -> Result<Frames, BackupError> {
-        let shared = &self.shared;
-        let error = match shared.frames_here(place).await {
+    /// Reads the frames at `place` from the local replica, or else from another node.
+    pub(crate) async fn frames(&self, place: LogPlace) -> Result<Frames, BackupError> {
+        let error = match self.frames_here(place).await {
             Ok(frames) => return Ok(frames),
             Err(error) => error,
         };
@@ -35,37 +61,26 @@ impl Origin for Node {
             _ => None,
         };
         let question = Content::Copy { bucket_id, segment, offset, index };
-        shared.ask_holders(bucket_id, question, found).await.ok_or(error)
+        self.ask_holders(bucket_id, question, found).await.ok_or(error)
     }
-}
 
-/// A guard that reopens the append gates of all nodes when dropped.
-struct Hold<'a>(&'a Shared);
-
-impl Drop for Hold<'_> {
-    fn drop(&mut self) {
-        self.0.set_gates(false);
-    }
-}
-
-impl Shared {
     /// Counts the committed events of all buckets until two consecutive counts agree, and returns the counts. Pauses
     /// appends if needed.
-    async fn still_counts(&self) -> Result<Vec<u64>, BackupError> {
+    pub(crate) async fn still_counts(&self) -> Result<Vec<u64>, BackupError> {
         let first = self.counts().await?;
-        if mutant!(self.io, moment_not_confirmed) || first == self.counts().await? {
+        if mutant!(self.cx.io, moment_not_confirmed) || first == self.counts().await? {
             return Ok(first);
         }
         for attempt in 0..HOLDS.0 {
             if attempt > 0 {
-                self.io.sleep(HOLDS.1).await;
+                self.cx.io.sleep(HOLDS.1).await;
             }
             let _hold = Hold(self);
             self.set_gates(true);
-            if let Some(counts) = self.io.timeout(HOLD_TIMEOUT, self.count_until_still()).await {
+            if let Some(counts) = self.cx.io.timeout(HOLD_TIMEOUT, self.count_until_still()).await {
                 return Ok(counts?);
             }
-            self.io.mark(site!("backup.hold_too_short"));
+            self.cx.io.mark(site!("backup.hold_too_short"));
         }
         Err(BackupError::NoMoment)
     }
@@ -84,18 +99,19 @@ impl Shared {
     }
 
     fn set_gates(&self, is_on: bool) {
-        self.gate.set(&self.io, is_on);
-        let nodes: Vec<NodeId> = self.peers().keys().copied().collect();
+        self.appends.gate.set(&self.cx.io, is_on);
+        let nodes: Vec<NodeId> = self.peers.views().keys().copied().collect();
         for node in nodes.into_iter().filter(|node| self.knows_backups(*node)) {
             let hold = Envelope { number: 0, content: Content::Hold { is_on } };
             // Ignore send errors. A lost message only makes this snapshot attempt fail, or pauses the peer's appends a
             // little longer.
-            self.link.try_send(node, Class::Rpc, hold.encode()).unwrap_or_default();
+            self.peers.link.try_send(node, Class::Rpc, hold.encode()).unwrap_or_default();
         }
     }
 
     fn knows_backups(&self, node: NodeId) -> bool {
-        node != self.id() && self.peers().get(&node).is_some_and(|it| it.is_up && !it.is_outdated)
+        node != self.cx.id
+            && self.peers.views().get(&node).is_some_and(|it| it.is_up && !it.is_outdated)
     }
 
     async fn counts(&self) -> Result<Vec<u64>, ReadError> {
@@ -107,13 +123,13 @@ impl Shared {
             let found = |told| if let Content::Counted(count) = told { count } else { None };
             self.ask_holders(bucket_id, Content::Count { bucket_id }, found).await.ok_or(error)
         };
-        try_join_all((0..self.database.bucket_count()).map(count)).await
+        try_join_all((0..self.cx.database.bucket_count()).map(count)).await
     }
 
-    async fn count_here(&self, bucket_id: u16) -> Result<u64, ReadError> {
+    pub(crate) async fn count_here(&self, bucket_id: u16) -> Result<u64, ReadError> {
         let handle = self.replicas.active(bucket_id).ok_or(ReadError::NoLeader { bucket_id })?;
-        self.caught_up(PartitionId::new(bucket_id), true).await?;
-        let count = self.database.count_events(bucket_id)?;
+        self.reads.caught_up(PartitionId::new(bucket_id), true).await?;
+        let count = self.cx.database.count_events(bucket_id)?;
         // If the replica was replaced meanwhile, the count may come from the new, still empty replica, so discard it.
         if handle.retired.is_cancelled() {
             Err(ReadError::NoLeader { bucket_id })
@@ -122,18 +138,18 @@ impl Shared {
         }
     }
 
-    async fn frames_here(&self, place: LogPlace) -> Result<Frames, BackupError> {
+    pub(crate) async fn frames_here(&self, place: LogPlace) -> Result<Frames, BackupError> {
         let bucket_id = place.bucket_id;
         let handle = self.replicas.active(bucket_id).ok_or(ReadError::NoLeader { bucket_id })?;
         // With redaction enabled, catch up before reading: a lagging replica may have the frames but not yet the
         // tombstones that erase them.
-        if !self.database.features().contains(Feature::Redaction)
-            && let Ok(frames) = self.database.frames_at(place).await
+        if !self.cx.database.features().contains(Feature::Redaction)
+            && let Ok(frames) = self.cx.database.frames_at(place).await
         {
             return Ok(frames);
         }
-        self.caught_up(PartitionId::new(bucket_id), true).await?;
-        let frames = self.database.frames_at(place).await;
+        self.reads.caught_up(PartitionId::new(bucket_id), true).await?;
+        let frames = self.cx.database.frames_at(place).await;
         // If the replica was replaced meanwhile, the frames may come from the new replica, which has not caught up.
         if handle.retired.is_cancelled() {
             Err(ReadError::NoLeader { bucket_id }.into())
@@ -151,32 +167,13 @@ impl Shared {
         found: impl Fn(Content) -> Option<T>,
     ) -> Option<T> {
         for node in self.replicas.others(bucket_id) {
-            let asked = self.knows_backups(node).then(|| self.calls.ask(node, question.clone()));
-            let Some(Ok(told)) = asked else { continue };
-            if let Some(Ok(told)) = self.io.timeout(CALL_TIMEOUT, told).await
-                && let Some(found) = found(told)
+            if self.knows_backups(node)
+                && let Some(reply) = self.peers.calls.call(node, question.clone()).await
+                && let Some(found) = found(reply)
             {
                 return Some(found);
             }
         }
         None
     }
-}
-
-/// Handles another node's request to count the events of a bucket.
-pub(crate) fn answer_count(shared: &Arc<Shared>, id: CallId, bucket_id: u16) {
-    let node = Arc::clone(shared);
-    shared.serve("count", id.peer, async move {
-        let count = node.count_here(bucket_id).await.ok();
-        node.calls.answer(id, Content::Counted(count));
-    });
-}
-
-/// Handles another node's request for log frames to back up.
-pub(crate) fn answer_copy(shared: &Arc<Shared>, id: CallId, place: LogPlace) {
-    let node = Arc::clone(shared);
-    shared.serve("copy", id.peer, async move {
-        let frames = node.frames_here(place).await.ok().map(|it| (it.segment, it.bytes));
-        node.calls.answer(id, Content::Copied(frames));
-    });
 }

@@ -5,20 +5,17 @@
 
 use std::future::Future;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Waker};
 
 use sierradb::{AppendError, AppendResult, Arrival, PartitionId, Transaction};
-use uuid::Uuid;
 
 use crate::base::knobs::{PARCEL_APPENDS, PARCEL_BYTES};
+use crate::base::mutex::lock;
 use crate::message::filter::conditions_bytes;
+use crate::message::rpc::Mark;
 
 pub(crate) type Answer = Result<AppendResult, AppendError>;
-
-/// An append's partition and the id of its first event. They identify the append when a node asks the leader whether
-/// the append is stored.
-pub(crate) type Mark = (u16, Uuid);
 
 /// Appends of one bucket, in order.
 pub(crate) struct AppendBatch {
@@ -36,7 +33,7 @@ impl AppendBatch {
     pub(crate) fn new(arrival: Arrival, usual: usize) -> Self {
         let slots = Slots { slots: Vec::with_capacity(usual), is_closed: false };
         let (transactions, marks) = (Vec::with_capacity(usual), Vec::with_capacity(usual));
-        let answers = Answers(Arc::new(AnswerSlots(Mutex::new(slots))));
+        let answers = Answers(Arc::new(Mutex::new(slots)));
         Self { arrival, transactions, marks, answers, bytes: 0 }
     }
 
@@ -53,7 +50,7 @@ impl AppendBatch {
         let first = transaction.events().first().map(|first| first.event_id);
         self.marks.push((partition.get(), first.unwrap_or_default()));
         self.transactions.push(transaction);
-        self.answers.0.lock().slots.push(Slot::default());
+        lock(&self.answers.0).slots.push(Slot::default());
         Claim { answers: Arc::clone(&self.answers.0), number }
     }
 }
@@ -64,8 +61,6 @@ fn size_bytes(transaction: &Transaction) -> u64 {
 }
 
 /// Stores the results of a batch's appends until each append's `Claim` future collects its result.
-struct AnswerSlots(Mutex<Slots>);
-
 struct Slots {
     slots: Vec<Slot>,
     /// Whether the sender was dropped, so that no more results will arrive.
@@ -78,20 +73,14 @@ struct Slot {
     waker: Option<Waker>,
 }
 
-impl AnswerSlots {
-    fn lock(&self) -> MutexGuard<'_, Slots> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
 /// The sender of a batch's results. When it is dropped, unanswered appends fail with [`AppendError::Closing`].
-pub(crate) struct Answers(Arc<AnswerSlots>);
+pub(crate) struct Answers(Arc<Mutex<Slots>>);
 
 impl Answers {
     /// Stores the result of the append at position `number` in the batch, and wakes the task that waits for it.
     pub(crate) fn give(&self, number: usize, answer: Answer) {
         let waker = {
-            let mut answers = self.0.lock();
+            let mut answers = lock(&self.0);
             let Some(slot) = answers.slots.get_mut(number) else { return };
             slot.answer = Some(answer);
             slot.waker.take()
@@ -110,7 +99,7 @@ impl Answers {
 impl Drop for Answers {
     fn drop(&mut self) {
         let wakers: Vec<Waker> = {
-            let mut answers = self.0.lock();
+            let mut answers = lock(&self.0);
             answers.is_closed = true;
             answers.slots.iter_mut().filter_map(|slot| slot.waker.take()).collect()
         };
@@ -120,7 +109,7 @@ impl Drop for Answers {
 
 /// A future for the result of one append in a batch.
 pub(crate) struct Claim {
-    answers: Arc<AnswerSlots>,
+    answers: Arc<Mutex<Slots>>,
     number: usize,
 }
 
@@ -128,7 +117,7 @@ impl Future for Claim {
     type Output = Answer;
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Answer> {
-        let mut answers = self.answers.lock();
+        let mut answers = lock(&self.answers);
         let is_closed = answers.is_closed;
         let Some(slot) = answers.slots.get_mut(self.number) else { return Poll::Pending };
         if let Some(answer) = slot.answer.take() {

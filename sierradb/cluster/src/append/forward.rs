@@ -23,14 +23,18 @@ use sierradb::{AppendError, AppendResult, Arrival, PendingAppend, Transaction};
 use sierradb_io::{Fut, Mono, NodeId, TaskName, mutant, site};
 use tokio::sync::oneshot;
 
-use crate::append::batch::{Answer, Answers, AppendBatch};
-use crate::append::queue::QueueSlot;
+use super::batch::{Answer, Answers, AppendBatch};
+use super::gate::Gate;
+use super::queue::{AppendQueue, QueueSlot};
+use crate::base::context::NodeContext;
 use crate::base::limits::{CALL_TIMEOUT, LEADER_WAIT};
+use crate::leadership::leaders::Leaders;
 use crate::message::rpc::{Appended, Content, Refused};
 use crate::message::transactions::{self, DraftError};
-use crate::node::handle::{Node, Shared};
-use crate::peers::calls::{CallId, Calls};
+use crate::peers::calls::CallId;
+use crate::peers::state::Peers;
 use crate::replication::handle::ReplicaHandle;
+use crate::replication::replicas::Replicas;
 
 /// A batch that is being forwarded, with its retry state.
 pub(crate) struct ForwardedAppend {
@@ -74,49 +78,6 @@ enum Outcome {
     NotStored(AppendError),
     /// The append may or may not be stored.
     Open(AppendError),
-}
-
-impl Node {
-    /// Appends a transaction through the leader of its bucket. On success it is durable on a majority of the replicas.
-    ///
-    /// # Errors
-    /// Fails with an [`AppendError`] if the append is refused or its outcome is unknown.
-    pub async fn append_events(
-        &self,
-        transaction: Transaction,
-    ) -> Result<AppendResult, AppendError> {
-        let clock = self.shared.io.clock();
-        let arrival = Arrival { now: clock.now(), wall_ns: clock.wall_ns() };
-        self.begin_append(transaction, arrival).await
-    }
-
-    /// Starts an append without waiting for it. Appends take effect in the order of these calls. Retries stop once no
-    /// caller waits for any append of the same batch.
-    pub fn begin_append(&self, transaction: Transaction, arrival: Arrival) -> PendingAppend {
-        let shared = &self.shared;
-        let bucket_id = shared.bucket_of(&transaction);
-        let Some(line) = shared.lines.get(usize::from(bucket_id)) else {
-            return PendingAppend::elsewhere(Box::pin(async { Err(AppendError::Closing) }));
-        };
-        let partition = transaction.partition_among(shared.database.partition_count());
-        let (claim, is_new) = line.put(partition, transaction, arrival);
-        if is_new {
-            let (shared, line) = (Arc::clone(shared), Arc::clone(line));
-            let name = TaskName { role: "forwarded", key: bucket_id.into() };
-            let io = shared.io.clone();
-            let body = async move {
-                shared.gate.pass(&shared.io).await;
-                let Some(batch) = line.take() else { return };
-                let mut forwarded = ForwardedAppend::new(bucket_id, batch, shared.append_timeout);
-                if mutant!(shared.io, parcel_reversed) {
-                    forwarded.left.reverse();
-                }
-                shared.see_through(forwarded).await;
-            };
-            io.spawner().spawn(name, Box::pin(body));
-        }
-        PendingAppend::elsewhere(Box::pin(claim))
-    }
 }
 
 impl ForwardedAppend {
@@ -202,20 +163,79 @@ impl ForwardedAppend {
     }
 }
 
-impl Shared {
+/// Routes appends to the leaders of their buckets, and serves those that other nodes forward.
+pub(crate) struct AppendRouter {
+    pub(super) cx: Arc<NodeContext>,
+    pub(super) peers: Arc<Peers>,
+    pub(super) replicas: Arc<Replicas>,
+    pub(super) leaders: Arc<Leaders>,
+    /// The queue of unanswered appends for each bucket.
+    lines: Vec<Arc<AppendQueue>>,
+    /// Pauses new appends while a backup takes its snapshot.
+    pub(crate) gate: Gate,
+}
+
+impl AppendRouter {
+    pub(crate) fn new(
+        cx: Arc<NodeContext>,
+        peers: Arc<Peers>,
+        replicas: Arc<Replicas>,
+        leaders: Arc<Leaders>,
+    ) -> Arc<Self> {
+        let lines = (0..cx.database.bucket_count()).map(|_| Arc::default()).collect();
+        Arc::new(Self { cx, peers, replicas, leaders, lines, gate: Gate::default() })
+    }
+
+    pub(crate) async fn append_events(
+        self: &Arc<Self>,
+        transaction: Transaction,
+    ) -> Result<AppendResult, AppendError> {
+        let clock = self.cx.io.clock();
+        let arrival = Arrival { now: clock.now(), wall_ns: clock.wall_ns() };
+        self.begin_append(transaction, arrival).await
+    }
+
+    pub(crate) fn begin_append(
+        self: &Arc<Self>,
+        transaction: Transaction,
+        arrival: Arrival,
+    ) -> PendingAppend {
+        let bucket_id = self.bucket_of(&transaction);
+        let Some(line) = self.lines.get(usize::from(bucket_id)) else {
+            return PendingAppend::elsewhere(Box::pin(async { Err(AppendError::Closing) }));
+        };
+        let partition = transaction.partition_among(self.cx.database.partition_count());
+        let (claim, is_new) = line.put(partition, transaction, arrival);
+        if is_new {
+            let (this, line) = (Arc::clone(self), Arc::clone(line));
+            let name = TaskName { role: "forwarded", key: bucket_id.into() };
+            let body = async move {
+                this.gate.pass(&this.cx.io).await;
+                let Some(batch) = line.take() else { return };
+                let mut forwarded = ForwardedAppend::new(bucket_id, batch, this.cx.append_timeout);
+                if mutant!(this.cx.io, parcel_reversed) {
+                    forwarded.left.reverse();
+                }
+                this.see_through(forwarded).await;
+            };
+            self.cx.io.spawner().spawn(name, Box::pin(body));
+        }
+        PendingAppend::elsewhere(Box::pin(claim))
+    }
+
     fn partition_of(&self, transaction: &Transaction) -> u16 {
-        transaction.partition_among(self.database.partition_count()).get()
+        transaction.partition_among(self.cx.database.partition_count()).get()
     }
 
     fn bucket_of(&self, transaction: &Transaction) -> u16 {
-        self.partition_of(transaction) % self.database.bucket_count()
+        self.partition_of(transaction) % self.cx.database.bucket_count()
     }
 
     /// Sends the batch to the bucket's leader, and retries until every append has a definite result or the deadline
     /// passes. The steps of a retry are boxed, because each batch allocates this future.
     async fn see_through(self: &Arc<Self>, mut forwarded: ForwardedAppend) {
-        let io = &self.io;
-        let leader = self.who_plans(forwarded.bucket_id);
+        let io = &self.cx.io;
+        let leader = self.leaders.who_plans(forwarded.bucket_id);
         let mut attempt = leader.and_then(|leader| self.attempt(&mut forwarded, leader));
         while !forwarded.left.is_empty() {
             let mut failed = None;
@@ -228,7 +248,7 @@ impl Shared {
                 forwarded.place.come_back();
                 io.mark(site!("append.tried_again"));
             }
-            let (is_stopped, now) = (self.stop.is_cancelled(), io.clock().now());
+            let (is_stopped, now) = (self.cx.stop.is_cancelled(), io.clock().now());
             if is_stopped || now >= forwarded.deadline {
                 return forwarded.give_up(now, is_stopped);
             }
@@ -239,7 +259,9 @@ impl Shared {
             if failed.is_none() || failed == self.replicas.leader(forwarded.bucket_id) {
                 Box::pin(self.wait_for_change(&forwarded)).await;
             }
-            let Some(leader @ (node, term)) = self.who_plans(forwarded.bucket_id) else { continue };
+            let Some(leader @ (node, term)) = self.leaders.who_plans(forwarded.bucket_id) else {
+                continue;
+            };
             if forwarded.was_sent && forwarded.looked_back != Some(leader) {
                 if !Box::pin(self.look_back(&mut forwarded, node, term)).await {
                     continue;
@@ -255,7 +277,7 @@ impl Shared {
 
     /// Waits until a retry may succeed. Without a local replica, the first batch in the queue also asks for the leader.
     async fn wait_for_change(&self, forwarded: &ForwardedAppend) {
-        let (bucket_id, clock) = (forwarded.bucket_id, self.io.clock());
+        let (bucket_id, clock) = (forwarded.bucket_id, self.cx.io.clock());
         let until = (clock.now() + LEADER_WAIT).min(forwarded.deadline);
         let changed = async {
             match self.replicas.active(bucket_id) {
@@ -269,7 +291,7 @@ impl Shared {
         let pause_and_ask = async {
             clock.sleep_until(until).await;
             if forwarded.place.is_first() {
-                self.leader_for_sure(bucket_id).await;
+                self.leaders.leader_for_sure(bucket_id).await;
             }
         };
         tokio::select! {
@@ -277,15 +299,6 @@ impl Shared {
             () = changed => {}
             () = forwarded.place.woken() => {}
             () = pause_and_ask => {}
-        }
-    }
-
-    /// Returns the leader that accepts appends for a bucket, as far as this node knows, and its term.
-    pub(crate) fn who_plans(&self, bucket_id: u16) -> Option<(NodeId, u64)> {
-        let planning = self.replicas.handle(bucket_id).and_then(|handle| handle.status().planning);
-        match planning {
-            Some(term) => Some((self.id(), term)),
-            None => self.replicas.leader(bucket_id).filter(|(node, _)| *node != self.id()),
         }
     }
 
@@ -297,15 +310,15 @@ impl Shared {
         leader: (NodeId, u64),
     ) -> Option<Attempt> {
         let (node, _) = leader;
-        if node != self.id() && forwarded.has_conditions() && !self.knows_filters(node)? {
-            self.io.mark(site!("append.old_leader"));
-            forwarded.end_conditional(self.io.clock().now());
+        if node != self.cx.id && forwarded.has_conditions() && !self.peers.knows_filters(node)? {
+            self.cx.io.mark(site!("append.old_leader"));
+            forwarded.end_conditional(self.cx.io.clock().now());
             if forwarded.left.is_empty() {
                 return None;
             }
         }
         let begun = self.begin_attempt(forwarded, leader)?;
-        self.io.recompute(|_| forwarded.place.recompute());
+        self.cx.io.recompute(|_| forwarded.place.recompute());
         (forwarded.was_sent, forwarded.looked_back) = (true, None);
         Some(begun)
     }
@@ -316,19 +329,19 @@ impl Shared {
         leader: (NodeId, u64),
     ) -> Option<Attempt> {
         let (bucket_id, (node, term)) = (forwarded.bucket_id, leader);
-        let is_again = forwarded.was_sent && !mutant!(self.io, retry_unchecked);
+        let is_again = forwarded.was_sent && !mutant!(self.cx.io, retry_unchecked);
         let transactions = forwarded.left.iter().map(|open| &open.transaction);
-        if node == self.id() {
+        if node == self.cx.id {
             let handle = self.replicas.handle(bucket_id)?;
             let copy = |it: &Transaction| if is_again { it.again() } else { it.clone() };
             let begin =
                 |_| Some((0, self.begin_here(term, transactions.map(copy), forwarded.arrival)));
             let pending = forwarded.place.set_out(leader, begin)?;
-            let shared = Arc::clone(self);
-            let in_work = Calls::begin_work(self, node, bucket_id);
+            let this = Arc::clone(self);
+            let in_work = self.peers.calls.begin_work(node, bucket_id);
             let is_alone = self.replicas.others(bucket_id).is_empty();
             let outcomes = async move {
-                let answers = shared.answers_here(&handle, term, pending).await;
+                let answers = this.answers_here(&handle, term, pending).await;
                 drop(in_work);
                 let outcome = |answer| match answer {
                     Err(AppendError::Read(_)) if is_alone => Outcome::Final(answer),
@@ -341,16 +354,16 @@ impl Shared {
         let begin = |after| {
             let request = match transactions::request(term, after, transactions, is_again) {
                 Content::AppendIf { transactions, .. }
-                    if mutant!(self.io, forwarded_conditions_dropped) =>
+                    if mutant!(self.cx.io, forwarded_conditions_dropped) =>
                 {
                     Content::Append { term, after, transactions }
                 }
                 request => request,
             };
-            self.calls.ask_numbered(node, request).ok()
+            self.peers.calls.ask_numbered(node, request).ok()
         };
         let told = forwarded.place.set_out(leader, begin)?;
-        self.io.mark(site!("append.passed_on"));
+        self.cx.io.mark(site!("append.passed_on"));
         let outcomes =
             Arc::clone(self).outcomes_elsewhere(bucket_id, term, forwarded.left.len(), told);
         Some(Attempt { leader, outcomes: Box::pin(outcomes) })
@@ -363,7 +376,7 @@ impl Shared {
         transactions: impl Iterator<Item = Transaction>,
         arrival: Arrival,
     ) -> Vec<PendingAppend> {
-        let begin = |transaction| self.database.begin_append_in(term, transaction, arrival);
+        let begin = |transaction| self.cx.database.begin_append_in(term, transaction, arrival);
         transactions.map(begin).collect()
     }
 
@@ -380,15 +393,15 @@ impl Shared {
             answers.push(pending.await);
         }
         let is_refused = |answer: &Answer| answer.as_ref().is_err_and(rests_on_log);
-        if !answers.iter().any(is_refused) || mutant!(self.io, refusal_not_confirmed) {
+        if !answers.iter().any(is_refused) || mutant!(self.cx.io, refusal_not_confirmed) {
             return answers;
         }
-        self.io.chaos(site!("append.refused")).await;
-        let is_confirmed = self.io.timeout(self.append_timeout, handle.committed()).await;
+        self.cx.io.chaos(site!("append.refused")).await;
+        let is_confirmed = self.cx.io.timeout(self.cx.append_timeout, handle.committed()).await;
         if is_confirmed == Some(true) && handle.status().planning == Some(term) {
             return answers;
         }
-        self.io.mark(site!("append.refusal_not_confirmed"));
+        self.cx.io.mark(site!("append.refusal_not_confirmed"));
         let bucket_id = handle.log.bucket_id();
         for answer in answers.iter_mut().filter(|answer| is_refused(answer)) {
             *answer = Err(AppendError::NotLeader { bucket_id });
@@ -410,8 +423,8 @@ impl Shared {
         };
         let told = tokio::select! {
             biased; // prefer a reply that has already arrived
-            told = self.io.timeout(CALL_TIMEOUT, told) => told,
-            () = self.led_anew(bucket_id, term) => None,
+            told = self.cx.io.timeout(CALL_TIMEOUT, told) => told,
+            () = self.leaders.led_anew(bucket_id, term) => None,
         };
         let cause = match told {
             Some(Ok(Content::Appended(answers))) if answers.len() == count => {
@@ -429,6 +442,61 @@ impl Shared {
             None => "the leader did not reply in time",
         };
         (0..count).map(|_| unknown(cause)).collect()
+    }
+
+    /// Appends a batch that another node has forwarded, and replies once it is committed.
+    pub(crate) fn serve_forwarded(
+        self: &Arc<Self>,
+        id: CallId,
+        term: u64,
+        after: u64,
+        transactions: Result<Vec<Transaction>, DraftError>,
+    ) {
+        let clock = self.cx.io.clock();
+        let arrival = Arrival { now: clock.now(), wall_ns: clock.wall_ns() };
+        let transactions = match transactions {
+            Ok(transactions) => transactions,
+            Err(error) => {
+                tracing::warn!(node = id.peer.0.saturating_sub(1), %error, "failed to decode an append forwarded by another node; it was not stored. Check that the nodes run compatible versions");
+                return;
+            }
+        };
+        let Some(bucket_id) = transactions.first().map(|first| self.bucket_of(first)) else {
+            return;
+        };
+        let refuse = |error: Refused| {
+            let answers = transactions.iter().map(|_| Err(error.clone())).collect();
+            self.peers.calls.answer(id, Content::Appended(answers));
+        };
+        let handle = self.replicas.handle(bucket_id);
+        let Some((leads_in, handle)) = handle.and_then(|it| Some((it.status().planning?, it)))
+        else {
+            // Refuse without recording the request as received. The peer's next batch names this request as its
+            // predecessor, so that batch is refused too, even if this node has become leader by then.
+            self.cx.io.mark(site!("append.before_lead"));
+            return refuse(Refused::NotLeader { bucket_id });
+        };
+        if !self.peers.calls.is_in_line(id, bucket_id, after) {
+            self.cx.io.mark(site!("append.out_of_line"));
+            return refuse(Refused::NotLeader { bucket_id });
+        }
+        if leads_in != term {
+            self.cx.io.mark(site!("append.of_earlier_term"));
+        }
+        // Start the appends before spawning the task, so that batches enter the log in arrival order.
+        let pending = self.begin_here(term, transactions.into_iter(), arrival);
+        let in_work = self.peers.calls.begin_work(id.peer, bucket_id);
+        let this = Arc::clone(self);
+        let name = TaskName { role: "forwarded", key: id.peer.0.into() };
+        let body = async move {
+            let answers = this.answers_here(&handle, term, pending).await.into_iter();
+            let refused =
+                |it| Refused::new(it, bucket_id).for_protocol(this.peers.protocol_of(id.peer));
+            let answer = |it: Answer| it.map(Appended::from).map_err(refused);
+            this.peers.calls.answer(id, Content::Appended(answers.map(answer).collect()));
+            drop(in_work);
+        };
+        self.cx.io.spawner().spawn(name, Box::pin(body));
     }
 }
 
@@ -475,58 +543,6 @@ impl Outcome {
             other => Self::Final(other),
         }
     }
-}
-
-/// Appends a batch that another node has forwarded, and replies once it is committed.
-pub(crate) fn answer(
-    shared: &Arc<Shared>,
-    id: CallId,
-    term: u64,
-    after: u64,
-    transactions: Result<Vec<Transaction>, DraftError>,
-) {
-    let clock = shared.io.clock();
-    let arrival = Arrival { now: clock.now(), wall_ns: clock.wall_ns() };
-    let transactions = match transactions {
-        Ok(transactions) => transactions,
-        Err(error) => {
-            tracing::warn!(node = id.peer.0.saturating_sub(1), %error, "failed to decode an append forwarded by another node; it was not stored. Check that the nodes run compatible versions");
-            return;
-        }
-    };
-    let Some(bucket_id) = transactions.first().map(|first| shared.bucket_of(first)) else { return };
-    let refuse = |error: Refused| {
-        let answers = transactions.iter().map(|_| Err(error.clone())).collect();
-        shared.calls.answer(id, Content::Appended(answers));
-    };
-    let handle = shared.replicas.handle(bucket_id);
-    let Some((leads_in, handle)) = handle.and_then(|it| Some((it.status().planning?, it))) else {
-        // Refuse without recording the request as received. The peer's next batch names this request as its
-        // predecessor, so that batch is refused too, even if this node has become leader by then.
-        shared.io.mark(site!("append.before_lead"));
-        return refuse(Refused::NotLeader { bucket_id });
-    };
-    if !shared.calls.is_in_line(id, bucket_id, after) {
-        shared.io.mark(site!("append.out_of_line"));
-        return refuse(Refused::NotLeader { bucket_id });
-    }
-    if leads_in != term {
-        shared.io.mark(site!("append.of_earlier_term"));
-    }
-    // Start the appends before spawning the task, so that batches enter the log in arrival order.
-    let pending = shared.begin_here(term, transactions.into_iter(), arrival);
-    let in_work = Calls::begin_work(shared, id.peer, bucket_id);
-    let shared = Arc::clone(shared);
-    let name = TaskName { role: "forwarded", key: id.peer.0.into() };
-    let io = shared.io.clone();
-    let body = async move {
-        let answers = shared.answers_here(&handle, term, pending).await.into_iter();
-        let refused = |it| Refused::new(it, bucket_id).for_protocol(shared.protocol_of(id.peer));
-        let answer = |it: Answer| it.map(Appended::from).map_err(refused);
-        shared.calls.answer(id, Content::Appended(answers.map(answer).collect()));
-        drop(in_work);
-    };
-    io.spawner().spawn(name, Box::pin(body));
 }
 
 #[cfg(test)]

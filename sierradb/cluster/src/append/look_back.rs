@@ -14,23 +14,20 @@ use std::sync::Arc;
 use sierradb::PartitionId;
 use sierradb_io::{NodeId, mutant, site};
 
-use crate::append::batch::Mark;
-use crate::append::forward::ForwardedAppend;
+use super::forward::{AppendRouter, ForwardedAppend};
 use crate::base::limits::CALL_TIMEOUT;
-use crate::message::rpc::Content;
-use crate::node::handle::Shared;
-use crate::peers::calls::CallId;
+use crate::message::rpc::{Content, Mark};
 
-impl Shared {
+impl AppendRouter {
     /// Asks `leader` which appends are stored, and fails each unstored append of `forwarded` that a later append has
     /// overtaken. Returns `false` if `leader` cannot answer for `term`.
-    pub(crate) async fn look_back(
+    pub(super) async fn look_back(
         self: &Arc<Self>,
         forwarded: &mut ForwardedAppend,
         leader: NodeId,
         term: u64,
     ) -> bool {
-        if mutant!(self.io, retry_outruns) {
+        if mutant!(self.cx.io, retry_outruns) {
             return true;
         }
         let marks = forwarded.place.marks();
@@ -50,7 +47,7 @@ impl Shared {
         let outrun: Vec<(usize, u16)> =
             forwarded.open().filter_map(|number| Some((number, is_outrun(number)?))).collect();
         if !outrun.is_empty() {
-            self.io.mark(site!("append.outrun"));
+            self.cx.io.mark(site!("append.outrun"));
             forwarded.end_outrun(&outrun);
         }
         true
@@ -64,14 +61,15 @@ impl Shared {
         marks: Vec<Mark>,
     ) -> Option<Vec<bool>> {
         let count = marks.len();
-        let stored = if node == self.id() {
+        let stored = if node == self.cx.id {
             self.find_stored(node, bucket_id, term, marks).await?
         } else {
-            let told = self.calls.ask(node, Content::Stored { bucket_id, term, marks }).ok()?;
+            let told =
+                self.peers.calls.ask(node, Content::Stored { bucket_id, term, marks }).ok()?;
             let told = tokio::select! {
                 biased; // prefer a reply that has already arrived
-                told = self.io.timeout(CALL_TIMEOUT, told) => told,
-                () = self.led_anew(bucket_id, term) => None,
+                told = self.cx.io.timeout(CALL_TIMEOUT, told) => told,
+                () = self.leaders.led_anew(bucket_id, term) => None,
             };
             match told {
                 Some(Ok(Content::StoredAre(stored))) => stored?,
@@ -83,7 +81,7 @@ impl Shared {
 
     /// Returns, for each append of `node` that `marks` identifies, whether it is stored. Returns `None` if this node
     /// does not lead the bucket in `term`, or cannot read its log.
-    async fn find_stored(
+    pub(crate) async fn find_stored(
         self: &Arc<Self>,
         node: NodeId,
         bucket_id: u16,
@@ -95,16 +93,16 @@ impl Shared {
         if !leads() {
             return None;
         }
-        self.calls.worked_off(node, bucket_id).await;
+        self.peers.calls.worked_off(node, bucket_id).await;
         // Wait for all pending log entries, because an append that has already failed with a timeout may still commit.
-        if !mutant!(self.io, unsettled_forgotten) {
-            self.io.timeout(self.append_timeout, handle.log.settled()).await?;
+        if !mutant!(self.cx.io, unsettled_forgotten) {
+            self.cx.io.timeout(self.cx.append_timeout, handle.log.settled()).await?;
         }
         if !leads() {
             return None;
         }
         // The answer is valid only if a quorum confirms that this node still leads.
-        if self.io.timeout(self.append_timeout, handle.committed()).await != Some(true) {
+        if self.cx.io.timeout(self.cx.append_timeout, handle.committed()).await != Some(true) {
             return None;
         }
         // Check in reverse: once an append is found, every earlier one that was stored is visible too.
@@ -117,21 +115,4 @@ impl Shared {
         stored.reverse();
         leads().then_some(stored)
     }
-}
-
-/// Tells another node which of its appends are stored.
-pub(crate) fn answer(
-    shared: &Arc<Shared>,
-    id: CallId,
-    bucket_id: u16,
-    term: u64,
-    marks: Vec<Mark>,
-) {
-    let node = Arc::clone(shared);
-    let body = async move {
-        let shared = &node;
-        let stored = shared.find_stored(id.peer, bucket_id, term, marks).await;
-        shared.calls.answer(id, Content::StoredAre(stored));
-    };
-    shared.serve("look-back", id.peer, body);
 }

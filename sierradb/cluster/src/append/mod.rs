@@ -9,8 +9,8 @@
 //! - The appends of one bucket take effect in the order in which they started on this node, across leader changes.
 //! - A retry never stores an append twice.
 
-pub(crate) mod batch;
+mod batch;
 pub(crate) mod forward;
 pub(crate) mod gate;
-pub(crate) mod look_back;
-pub(crate) mod queue;
+mod look_back;
+mod queue;

@@ -14,14 +14,16 @@
 mod recompute;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use sierradb::{Arrival, PartitionId, Transaction};
 use sierradb_io::NodeId;
 use tokio::sync::Notify;
 
-use crate::append::batch::{AppendBatch, Claim, Mark};
+use super::batch::{AppendBatch, Claim};
 use crate::base::limits::MARKS_BEHIND;
+use crate::base::mutex::lock;
+use crate::message::rpc::Mark;
 
 /// The ordered queue of one bucket's append batches that are still waiting for results.
 #[derive(Default)]
@@ -68,10 +70,6 @@ pub(crate) struct QueueSlot {
 }
 
 impl AppendQueue {
-    fn lock(&self) -> MutexGuard<'_, QueueState> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Adds an append to the last batch. The returned flag is true if that started a new batch, which the caller must
     /// then `take`.
     pub(crate) fn put(
@@ -80,7 +78,7 @@ impl AppendQueue {
         append: Transaction,
         arrival: Arrival,
     ) -> (Claim, bool) {
-        let mut state = self.lock();
+        let mut state = lock(&self.0);
         let is_new = !state.open.back().is_some_and(|(_, last)| last.has_room(&append));
         if is_new {
             let number = state.join();
@@ -94,7 +92,7 @@ impl AppendQueue {
     /// Takes the oldest batch that no forwarding task has taken yet, and returns it with its queue position.
     pub(crate) fn take(self: &Arc<Self>) -> Option<(QueueSlot, AppendBatch)> {
         let (number, batch) = {
-            let mut state = self.lock();
+            let mut state = lock(&self.0);
             let (number, mut batch) = state.open.pop_front()?;
             state.usual = batch.transactions.len();
             if let Some(standing) = state.places.get_mut(&number) {
@@ -107,7 +105,7 @@ impl AppendQueue {
 
     fn place(self: &Arc<Self>, number: u64) -> QueueSlot {
         let line = Arc::clone(self);
-        let wake = self.lock().places.get(&number).map(|it| Arc::clone(&it.wake));
+        let wake = lock(&self.0).places.get(&number).map(|it| Arc::clone(&it.wake));
         QueueSlot { line, number, wake: wake.unwrap_or_default() }
     }
 }
@@ -143,7 +141,7 @@ impl QueueSlot {
         leader: (NodeId, u64),
         begin: impl FnOnce(u64) -> Option<(u64, T)>,
     ) -> Option<T> {
-        let mut state = self.line.lock();
+        let mut state = lock(&self.line.0);
         if state.back.first().is_some_and(|first| *first < self.number) {
             return None;
         }
@@ -163,7 +161,7 @@ impl QueueSlot {
 
     /// Records that an attempt ended without a result. Later unsent batches must wait for the retry.
     pub(crate) fn come_back(&self) {
-        let mut state = self.line.lock();
+        let mut state = lock(&self.line.0);
         if let Some(standing) = state.places.get_mut(&self.number) {
             standing.way = None;
             state.back.insert(self.number);
@@ -174,7 +172,7 @@ impl QueueSlot {
     /// appends. That is enough to detect whether any later append was stored: appends are stored in order, so the first
     /// later append that was not refused would be stored too.
     pub(crate) fn marks(&self) -> Vec<Mark> {
-        let state = self.line.lock();
+        let state = lock(&self.line.0);
         let mut standing = state.places.range(self.number..).map(|(_, standing)| &standing.marks);
         let mut marks = standing.next().cloned().unwrap_or_default();
         marks.extend(standing.flatten().take(MARKS_BEHIND));
@@ -183,7 +181,7 @@ impl QueueSlot {
 
     /// Records that appends of this batch were stored in `partitions`.
     pub(crate) fn note_stored(&self, partitions: impl Iterator<Item = u16>) {
-        let mut state = self.line.lock();
+        let mut state = lock(&self.line.0);
         if state.places.range(..self.number).next().is_some() {
             for partition in partitions {
                 let last = state.stored.entry(partition).or_default();
@@ -194,13 +192,13 @@ impl QueueSlot {
 
     /// Whether a later batch has stored an append in `partition`.
     pub(crate) fn is_outrun(&self, partition: u16) -> bool {
-        let state = self.line.lock();
+        let state = lock(&self.line.0);
         state.stored.get(&partition).is_some_and(|number| *number > self.number)
     }
 
     /// Whether this batch is the first in the queue.
     pub(crate) fn is_first(&self) -> bool {
-        self.line.lock().places.range(..self.number).next().is_none()
+        lock(&self.line.0).places.range(..self.number).next().is_none()
     }
 
     /// Waits until the earlier batches are in flight or finished.
@@ -211,7 +209,7 @@ impl QueueSlot {
 
 impl Drop for QueueSlot {
     fn drop(&mut self) {
-        let mut state = self.line.lock();
+        let mut state = lock(&self.line.0);
         state.places.remove(&self.number);
         state.wake_behind(self.number);
     }
@@ -238,7 +236,7 @@ mod tests {
     fn three() -> [QueueSlot; 3] {
         let line = Arc::new(AppendQueue::default());
         [(); 3].map(|()| {
-            let number = line.lock().join();
+            let number = lock(&line.0).join();
             line.place(number)
         })
     }

@@ -14,8 +14,8 @@ use std::time::Duration;
 
 use sierradb_io::{Mono, NodeId, site};
 
+use super::leaders::Leaders;
 use crate::base::limits::{BALANCE_AFTER, BALANCE_AFTER_MAX, BALANCE_LOOK, CALL_TIMEOUT};
-use crate::node::handle::Shared;
 use crate::replication::handle::ReplicaHandle;
 
 /// The backoff between a node's requests for leadership.
@@ -59,18 +59,18 @@ impl Patience {
     }
 }
 
-impl Shared {
+impl Leaders {
     /// Requests leaderships whenever this node has too few, until shutdown.
     pub(crate) async fn balance(self: Arc<Self>) {
         let usual = u64::try_from(BALANCE_AFTER.as_millis()).unwrap_or(u64::MAX);
-        let usual = self.io.knob(site!("balance.after"), usual, 500);
+        let usual = self.cx.io.knob(site!("balance.after"), usual, 500);
         let mut patience = Patience::new(Duration::from_millis(usual));
         loop {
-            self.io.sleep(BALANCE_LOOK).await;
-            if self.closing.is_cancelled() {
+            self.cx.io.sleep(BALANCE_LOOK).await;
+            if self.cx.closing.is_cancelled() {
                 return;
             }
-            let now = self.io.clock().now();
+            let now = self.cx.io.clock().now();
             let own = self.replicas.all().iter().filter(|handle| handle.leads()).count();
             let Some((leader, handle)) = self.due_lead(own, patience.setbacks) else {
                 patience.short_since = None;
@@ -91,16 +91,16 @@ impl Shared {
     /// sent.
     async fn take_over(&self, leader: NodeId, handle: &ReplicaHandle) -> Option<bool> {
         // The bucket accepts no appends during a transfer, so catch up before requesting it.
-        let is_level = self.io.timeout(BALANCE_LOOK, handle.committed()).await == Some(true);
-        if !is_level || self.closing.is_cancelled() {
+        let is_level = self.cx.io.timeout(BALANCE_LOOK, handle.committed()).await == Some(true);
+        if !is_level || self.cx.closing.is_cancelled() {
             return None;
         }
         let bucket = handle.log.bucket_id();
-        self.io.mark(site!("balance.asked"));
+        self.cx.io.mark(site!("balance.asked"));
         tracing::info!(bucket, from = leader.0.saturating_sub(1), "requesting leadership");
-        self.ask_to_hand_over(bucket, leader, self.id());
+        self.ask_to_hand_over(bucket, leader, self.cx.id);
         let led = handle.until(|status| status.leadership.leader == handle.id);
-        Some(self.io.timeout(CALL_TIMEOUT, led).await.is_some())
+        Some(self.cx.io.timeout(CALL_TIMEOUT, led).await.is_some())
     }
 
     /// Picks a bucket for this node to take over, and returns it with its leader. Returns `None` if no node leads at
@@ -110,7 +110,7 @@ impl Shared {
             return None;
         }
         let mut buckets = Vec::new();
-        for bucket_id in 0..self.database.bucket_count() {
+        for bucket_id in 0..self.cx.database.bucket_count() {
             // A suspended replica must not block the balancing of other buckets.
             let Some(handle) = self.replicas.active(bucket_id) else { continue };
             let Some((leader, _)) = self.replicas.leader(bucket_id) else { continue };
@@ -119,24 +119,25 @@ impl Shared {
             }
             buckets.push((leader, handle));
         }
-        let leaders: Vec<_> =
-            (0..self.database.bucket_count()).filter_map(|it| self.replicas.leader(it)).collect();
+        let leaders: Vec<_> = (0..self.cx.database.bucket_count())
+            .filter_map(|it| self.replicas.leader(it))
+            .collect();
         let total = |node: NodeId| leaders.iter().filter(|(leader, _)| *leader == node).count();
         // Take over only buckets whose other voters are all reachable from this node.
         buckets.retain(|(_, handle)| self.reaches_all(handle.log.bucket_id()));
-        let layout = self.layout();
-        buckets.retain(|(_, handle)| layout.wish(handle.log.bucket_id()).contains(&self.id()));
+        let layout = self.peers.layout();
+        buckets.retain(|(_, handle)| layout.wish(handle.log.bucket_id()).contains(&self.cx.id));
         let most =
             buckets.iter().map(|(leader, _)| total(*leader)).max().filter(|it| *it >= own + 2)?;
         buckets.retain(|(leader, _)| total(*leader) == most);
         // Vary the chosen bucket by node and by attempt, so that nodes do not all request the same bucket, and a failed
         // request is not repeated.
-        let turn = usize::try_from(self.id().0).unwrap_or(0) + setbacks;
+        let turn = usize::try_from(self.cx.id.0).unwrap_or(0) + setbacks;
         buckets.get(turn % buckets.len().max(1)).cloned()
     }
 
     fn reaches_all(&self, bucket_id: u16) -> bool {
-        let peers = self.peers();
+        let peers = self.peers.views();
         self.replicas
             .others(bucket_id)
             .iter()

@@ -3,18 +3,41 @@
 //! Every node [reports](crate::membership::reconcile) what it leads. This node asks only if a request has failed, or if a peer sends
 //! no reports, as older releases do. The answers are hints: a wrong one delays a request but cannot change its result.
 
-use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, Mutex, Weak};
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use sierradb_io::NodeId;
 
+use super::handover::Coordinator;
+use crate::base::context::NodeContext;
 use crate::base::ids::node_of;
 use crate::base::limits::{CALL_TIMEOUT, LEADER_POLL_INTERVAL, LEADER_WAIT};
 use crate::message::rpc::Content;
-use crate::node::handle::Shared;
+use crate::peers::state::Peers;
+use crate::replication::replicas::Replicas;
 
-impl Shared {
+/// Finds the leaders of buckets, and transfers leaderships.
+pub(crate) struct Leaders {
+    pub(super) cx: Arc<NodeContext>,
+    pub(super) peers: Arc<Peers>,
+    pub(super) replicas: Arc<Replicas>,
+    pub(crate) coordinator: Mutex<Option<Weak<dyn Coordinator>>>,
+    /// Whether this process stalls so often that it should not lead.
+    pub(super) is_starved: AtomicBool,
+}
+
+impl Leaders {
+    pub(crate) fn new(
+        cx: Arc<NodeContext>,
+        peers: Arc<Peers>,
+        replicas: Arc<Replicas>,
+    ) -> Arc<Self> {
+        let (coordinator, is_starved) = Default::default();
+        Arc::new(Self { cx, peers, replicas, coordinator, is_starved })
+    }
+
     /// Returns the leader of a bucket, asking other nodes if there is no active local replica.
     pub(crate) async fn leader_for_sure(&self, bucket_id: u16) -> Option<NodeId> {
         if self.replicas.active(bucket_id).is_some() {
@@ -30,7 +53,7 @@ impl Shared {
             leaders.push(leader);
         }
         // A majority has answered. The remaining nodes may be frozen, so they get only a moment.
-        while let Some(Some(leader)) = self.io.timeout(LEADER_WAIT, replies.next()).await {
+        while let Some(Some(leader)) = self.cx.io.timeout(LEADER_WAIT, replies.next()).await {
             leaders.push(leader);
         }
         leaders.into_iter().flatten().max_by_key(|(_, term)| *term).map(|(leader, _)| leader)
@@ -38,8 +61,8 @@ impl Shared {
 
     /// Asks one node for the leader of a bucket and its term, and records the answer.
     async fn ask_who_leads(&self, node: NodeId, bucket_id: u16) -> Option<(NodeId, u64)> {
-        let asked = self.calls.ask(node, Content::WhoLeads { bucket_id }).ok()?;
-        let leader = match self.io.timeout(CALL_TIMEOUT, asked).await {
+        let asked = self.peers.calls.ask(node, Content::WhoLeads { bucket_id }).ok()?;
+        let leader = match self.cx.io.timeout(CALL_TIMEOUT, asked).await {
             Some(Ok(Content::Leads { leader, term })) if leader != 0 => {
                 Some((node_of(leader), term))
             }
@@ -63,26 +86,35 @@ impl Shared {
     /// Asks the peers that send no reports for the leaders of their buckets. Never returns.
     pub(crate) async fn poll_leaders(self: Arc<Self>) {
         loop {
-            self.io.sleep(LEADER_POLL_INTERVAL).await;
-            let reports = self.gossip.fresh(self.io.clock().now());
-            let mut silent: Vec<NodeId> = self.greetings().keys().copied().collect();
+            self.cx.io.sleep(LEADER_POLL_INTERVAL).await;
+            let reports = self.peers.reports();
+            let mut silent = self.peers.connected();
             silent.retain(|node| reports.of(*node).is_none());
             if silent.is_empty() {
                 continue;
             }
-            for bucket_id in
-                (0..self.database.bucket_count()).filter(|it| self.replicas.active(*it).is_none())
+            for bucket_id in (0..self.cx.database.bucket_count())
+                .filter(|it| self.replicas.active(*it).is_none())
             {
                 for node in
                     self.replicas.others(bucket_id).into_iter().filter(|it| silent.contains(it))
                 {
                     // Each request has its own task, so that a frozen peer does not delay the next round.
-                    let shared = Arc::clone(&self);
-                    self.mind("leaders", node.0.into(), async move {
-                        shared.ask_who_leads(node, bucket_id).await;
+                    let this = Arc::clone(&self);
+                    self.cx.mind("leaders", node.0.into(), async move {
+                        this.ask_who_leads(node, bucket_id).await;
                     });
                 }
             }
+        }
+    }
+
+    /// Returns the leader that accepts appends for a bucket, as far as this node knows, and its term.
+    pub(crate) fn who_plans(&self, bucket_id: u16) -> Option<(NodeId, u64)> {
+        let planning = self.replicas.handle(bucket_id).and_then(|handle| handle.status().planning);
+        match planning {
+            Some(term) => Some((self.cx.id, term)),
+            None => self.replicas.leader(bucket_id).filter(|(node, _)| *node != self.cx.id),
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Finds the leader of each bucket, transfers leaderships, and spreads them over the nodes.
 
 mod balance;
-mod handover;
-mod leaders;
+pub(crate) mod handover;
+pub(crate) mod leaders;
 mod starvation;

@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use sierradb_io::{Mono, site};
 
+use super::leaders::Leaders;
 use crate::base::limits::{BALANCE_AFTER_MAX, HANDOVER_TIMEOUT, STALL_MIN, STARVED_AFTER, TICK};
-use crate::node::handle::Shared;
 
 /// The recent stalls of this process.
 #[derive(Default)]
@@ -46,17 +46,17 @@ impl Stalls {
     }
 }
 
-impl Shared {
+impl Leaders {
     /// Watches for stalls of this process. Never returns.
     pub(crate) async fn watch_for_starvation(self: Arc<Self>) {
-        let (clock, mut stalls) = (self.io.clock(), Stalls::default());
+        let (clock, mut stalls) = (self.cx.io.clock(), Stalls::default());
         loop {
             let due = clock.now() + TICK;
             clock.sleep_until(due).await;
             let is_starved = stalls.add(clock.now().since(due));
             self.is_starved.store(is_starved, Ordering::Relaxed);
             if is_starved && !self.heirs().is_empty() && stalls.may_transfer(clock.now()) {
-                self.io.mark(site!("node.starved"));
+                self.cx.io.mark(site!("node.starved"));
                 tracing::warn!(
                     "transferring all leaderships, because this process keeps stalling; check its CPU limit, swapping and the load of the machine"
                 );

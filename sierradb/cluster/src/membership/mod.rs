@@ -17,7 +17,7 @@
 //! - A node whose directory was emptied, or is detectably an older copy, is refused.
 
 pub(crate) mod features;
-mod hosting;
+pub(crate) mod hosting;
 pub(crate) mod reconcile;
 pub(crate) mod registry;
 mod space;

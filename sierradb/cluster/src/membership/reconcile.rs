@@ -9,27 +9,20 @@ use futures_util::stream::FuturesUnordered;
 use sierradb::replica::Membership;
 use sierradb_io::{LinkEpoch, Mono, NodeId, mutant, mutant_flag, site};
 
-use super::registry::Layout;
+use crate::base::context::NodeContext;
 use crate::base::ids::{index_of, node_of};
 use crate::base::limits::{RECONCILE_LOOK, REPORT_AGAIN};
+use crate::leadership::leaders::Leaders;
 use crate::message::report::{Held, Lead, Movement, Report, Stage};
 use crate::message::rpc::Content;
-use crate::node::handle::Shared;
 use crate::peers::calls::CallId;
 use crate::peers::gossip::Reports;
+use crate::peers::state::Peers;
 use crate::replica::{Progress, Proposal};
 use crate::replication::handle::ReplicaHandle;
+use crate::replication::replicas::Replicas;
 use crate::topology::plan::{Bugs, Situation, Step, Verdict};
-use crate::topology::table::NodeState;
-
-/// The state of the reconciliation task.
-struct Reconciler {
-    shared: Arc<Shared>,
-    /// The state of each bucket that this node leads.
-    leads: BTreeMap<u16, Leading>,
-    /// The last report, the time of the last periodic send, and the number of reports sent.
-    sent: (Report, Mono, u64),
-}
+use crate::topology::table::{Layout, NodeState};
 
 /// The state of a bucket that this node leads, for one term.
 #[derive(Default)]
@@ -56,104 +49,103 @@ struct Look {
     outdated: Option<NodeId>,
 }
 
-impl Shared {
-    /// Runs a reconciliation pass several times a second and after each won election, until shutdown.
-    pub(crate) async fn reconcile(self: Arc<Self>) {
-        let sent = (Report::default(), Mono(0), 0);
-        let mut reconciler = Reconciler { shared: Arc::clone(&self), leads: BTreeMap::new(), sent };
-        while !self.dismissed.is_cancelled() {
-            self.io.timeout(RECONCILE_LOOK, reconciler.elected()).await;
-            reconciler.look();
-        }
-    }
-
-    /// Handles a report from another node.
-    pub(crate) fn hear_report(&self, peer: NodeId, place: (LinkEpoch, u64), report: Report) {
-        let mut terms = BTreeMap::new();
-        for Held { bucket_id, members, lead, .. } in &report.replicas {
-            self.replicas.learn(*bucket_id, members);
-            if let Some(lead) = lead {
-                self.replicas.hint(*bucket_id, (peer, lead.term));
-                terms.insert(*bucket_id, lead.term);
-            }
-        }
-        for bucket_id in 0..self.database.bucket_count() {
-            self.replicas.record_claim(bucket_id, peer, terms.get(&bucket_id).copied());
-        }
-        if report.table_version < self.layout().table.version {
-            self.greet(peer);
-        }
-        self.gossip.hear(peer, place, self.io.clock().now(), report);
-    }
+/// The state of the reconciliation task.
+pub(crate) struct Reconciler {
+    pub(super) cx: Arc<NodeContext>,
+    pub(super) peers: Arc<Peers>,
+    pub(super) replicas: Arc<Replicas>,
+    leaders: Arc<Leaders>,
+    copy_bytes_per_second: u64,
+    /// The state of each bucket that this node leads.
+    leads: BTreeMap<u16, Leading>,
+    /// The last report, the time of the last periodic send, and the number of reports sent.
+    sent: (Report, Mono, u64),
 }
 
 impl Reconciler {
+    pub(crate) fn new(
+        cx: Arc<NodeContext>,
+        peers: Arc<Peers>,
+        replicas: Arc<Replicas>,
+        leaders: Arc<Leaders>,
+        copy_bytes_per_second: u64,
+    ) -> Self {
+        let (leads, sent) = (BTreeMap::new(), (Report::default(), Mono(0), 0));
+        Self { cx, peers, replicas, leaders, copy_bytes_per_second, leads, sent }
+    }
+
+    /// Runs a reconciliation pass several times a second and after each won election, until shutdown.
+    pub(crate) async fn reconcile(mut self) {
+        while !self.cx.dismissed.is_cancelled() {
+            self.cx.io.timeout(RECONCILE_LOOK, self.elected()).await;
+            self.look();
+        }
+    }
+
     /// Waits until a local replica accepts appends in a term that has not been reported yet.
     async fn elected(&self) {
         let wait = |handle: Arc<ReplicaHandle>| async move {
             let reported = self.leads.get(&handle.log.bucket_id()).map(|it| it.term);
             handle.until(|it| it.planning > reported && it.leadership.leader == handle.id).await;
         };
-        let mut waits: FuturesUnordered<_> =
-            self.shared.replicas.all().into_iter().map(wait).collect();
+        let mut waits: FuturesUnordered<_> = self.replicas.all().into_iter().map(wait).collect();
         if waits.next().await.is_none() {
             std::future::pending::<()>().await;
         }
     }
 
     fn look(&mut self) {
-        let shared = Arc::clone(&self.shared);
-        let (now, layout) = (shared.io.clock().now(), shared.layout());
-        let reports = shared.gossip.fresh(now);
+        let (now, layout) = (self.cx.io.clock().now(), self.peers.layout());
+        let reports = self.peers.gossip.fresh(now);
         let nodes = layout.table.rows.iter().map(|row| row.node());
         let reachable = nodes.filter(|node| reports.of(*node).is_some()).collect();
-        let look = Look { now, reports, reachable, outdated: shared.outdated_peer(), layout };
+        let look = Look { now, reports, reachable, outdated: self.peers.outdated_peer(), layout };
         let mut before = std::mem::take(&mut self.leads);
         let (mut replicas, mut log_bytes) = (Vec::new(), BTreeMap::new());
-        for handle in shared.replicas.all().into_iter().filter(|handle| handle.id != 0) {
+        for handle in self.replicas.all().into_iter().filter(|handle| handle.id != 0) {
             let (bucket_id, status) = (handle.log.bucket_id(), handle.status());
             let (term, members) = (status.leadership.term, handle.members());
-            shared.replicas.learn(bucket_id, &members);
-            shared.share_space(&handle, &look.reports);
+            self.replicas.learn(bucket_id, &members);
+            self.share_space(&handle, &look.reports);
             let lead = (status.leadership.leader == handle.id).then(|| {
                 let leading = before.remove(&bucket_id).filter(|it| it.term == term);
                 let mut leading = leading.unwrap_or(Leading { term, ..Leading::default() });
-                let lead = leading.lead(&shared, &look, &handle, &members);
+                let lead = leading.lead(self, &look, &handle, &members);
                 self.leads.insert(bucket_id, leading);
                 lead
             });
             if !status.is_voter || !members.learners.is_empty() {
-                log_bytes.extend(shared.database.log_bytes(bucket_id).map(|it| (bucket_id, it)));
+                log_bytes.extend(self.cx.database.log_bytes(bucket_id).map(|it| (bucket_id, it)));
             }
             replicas.push(Held { bucket_id, id: handle.id, members, lead });
         }
-        let (table_version, disk) = (look.layout.table.version, shared.disk_trouble());
-        self.send(now, Report { life: shared.life, table_version, replicas, log_bytes, disk });
+        let (table_version, disk) = (look.layout.table.version, self.disk_trouble());
+        self.send(now, Report { life: self.cx.life, table_version, replicas, log_bytes, disk });
     }
 
     /// Sends the report if it has changed, and also periodically, because reports can be lost.
     fn send(&mut self, now: Mono, report: Report) {
-        let (shared, (last, at, count)) = (&self.shared, &mut self.sent);
+        let (last, at, count) = &mut self.sent;
         let is_due = now.since(*at) >= REPORT_AGAIN;
         if *last == report && !is_due {
             return;
         }
         *count += 1;
-        let peers: Vec<_> = shared.peers().values().cloned().collect();
-        for peer in peers.into_iter().filter(|peer| peer.node != shared.id()) {
+        let peers: Vec<_> = self.peers.views().values().cloned().collect();
+        for peer in peers.into_iter().filter(|peer| peer.node != self.cx.id) {
             match peer.is_up {
                 true if peer.is_outdated => {}
-                true => shared.calls.notify(
+                true => self.peers.calls.notify(
                     CallId { peer: peer.node, number: *count },
                     Content::Report(report.clone()),
                 ),
                 // Greet again, because the peer's greeting may have been rejected before this node learned that the
                 // peer is a member.
-                false if is_due => shared.greet(peer.node),
+                false if is_due => self.peers.greet(peer.node),
                 false => {}
             }
         }
-        shared.gossip.hear(shared.id(), (LinkEpoch(0), *count), now, report.clone());
+        self.peers.gossip.hear(self.cx.id, (LinkEpoch(0), *count), now, report.clone());
         (*last, *at) = (report, if is_due { now } else { *at });
     }
 }
@@ -163,12 +155,13 @@ impl Leading {
     /// of the report.
     fn lead(
         &mut self,
-        shared: &Shared,
+        reconciler: &Reconciler,
         look: &Look,
         handle: &ReplicaHandle,
         members: &Membership,
     ) -> Lead {
-        let (io, table, bucket_id) = (&shared.io, &look.layout.table, handle.log.bucket_id());
+        let (io, table, bucket_id) =
+            (&reconciler.cx.io, &look.layout.table, handle.log.bucket_id());
         self.invited.retain(|id, life| {
             let report = look.reports.of(node_of(*id));
             report.is_none_or(|it| it.life == *life && !it.holds(bucket_id, *id))
@@ -200,9 +193,9 @@ impl Leading {
             && is_planning
             && !is_held_up
         {
-            self.take(shared, look, handle, members, step);
+            self.take(reconciler, look, handle, members, step);
         }
-        handle.pace_learners(if table.is_paused { 0 } else { shared.copy_bytes_per_second });
+        handle.pace_learners(if table.is_paused { 0 } else { reconciler.copy_bytes_per_second });
         self.tell(bucket_id, stage);
         let is_member = |(id, _): &(u64, u64)| members.learners.contains(id);
         let invitations = self.invited.iter().map(|(id, life)| (*id, *life)).filter(is_member);
@@ -221,7 +214,7 @@ impl Leading {
 
     fn take(
         &mut self,
-        shared: &Shared,
+        reconciler: &Reconciler,
         look: &Look,
         handle: &ReplicaHandle,
         members: &Membership,
@@ -230,10 +223,12 @@ impl Leading {
         match step {
             // This knob makes the leader remove itself without a handover, so that the simulator covers that case. In
             // production it occurs when a follower is elected just before it applies its own removal.
-            Step::HandOver(_) if shared.io.knob(site!("members.hands_over"), 1, 0) == 0 => {
+            Step::HandOver(_) if reconciler.cx.io.knob(site!("members.hands_over"), 1, 0) == 0 => {
                 step = Step::Remove(handle.id);
             }
-            Step::HandOver(heir) => return shared.transfer_to(handle.log.bucket_id(), heir),
+            Step::HandOver(heir) => {
+                return reconciler.leaders.transfer_to(handle.log.bucket_id(), heir);
+            }
             Step::AddLearner(id) => {
                 let Some(report) = look.reports.of(node_of(id)) else { return };
                 self.invited.retain(|id, _| members.learners.contains(id));

@@ -8,58 +8,19 @@ use std::sync::Arc;
 
 use sierradb::note::NoteStream;
 use sierradb::{AppendError, ReadError, ReadRange};
-use sierradb_io::{NodeId, site};
+use sierradb_io::site;
 
+use super::hosting::ReplicaHost;
+use super::reconcile::Reconciler;
 use crate::base::ids::node_of;
 use crate::base::knobs::PREVIEW_NOTES;
 use crate::base::limits::PREVIEW_INTERVAL;
 use crate::message::report::DiskTrouble;
-use crate::node::handle::{Node, Shared};
 use crate::peers::gossip::Reports;
+use crate::read::local::ReadMode;
 use crate::replication::handle::ReplicaHandle;
 
-impl Node {
-    /// Returns the buckets whose replica on `node` has stopped storing entries, according to that node's latest report.
-    pub fn stuck_buckets(&self, node: NodeId) -> Vec<u16> {
-        let reports = self.shared.gossip.fresh(self.shared.io.clock().now());
-        reports.of(node).map(|it| it.disk.stuck.clone()).unwrap_or_default()
-    }
-
-    /// For each local replica that is out of disk space, periodically fetches the log records of trims and erasures
-    /// from other nodes, so that the replica can compact its log. Runs until the node stops.
-    pub(crate) async fn keep_previewing(self) {
-        loop {
-            self.shared.io.sleep(PREVIEW_INTERVAL).await;
-            let mut handles = self.shared.replicas.all();
-            handles.retain(|it| it.log.is_out_of_space());
-            for handle in &handles {
-                let previewed = handle.retired.run_until_cancelled(self.preview(handle)).await;
-                if let Some(Err(error)) = previewed {
-                    tracing::debug!(bucket = handle.log.bucket_id(), %error, "failed to read the trims that this replica lacks; retrying");
-                }
-            }
-        }
-    }
-
-    async fn preview(&self, handle: &Arc<ReplicaHandle>) -> Result<(), ReadError> {
-        let hidden = self.shared.database.hidden_partition(handle.log.bucket_id());
-        while let Some(hidden) = hidden.filter(|_| self.shared.checks_removals()) {
-            let range = ReadRange::from(handle.log.previewed_notes(), PREVIEW_NOTES.get());
-            let notes =
-                Box::pin(self.read_stream(hidden, &NoteStream::Removals.id(), range)).await?;
-            if !notes.events.is_empty() {
-                self.shared.io.mark(site!("replica.previewed_trims"));
-                handle.log.preview_notes(&notes.events);
-            }
-            if !notes.has_more {
-                break;
-            }
-        }
-        Ok(())
-    }
-}
-
-impl Shared {
+impl Reconciler {
     /// Returns this node's disk problems, for the report that it sends to its peers.
     pub(super) fn disk_trouble(&self) -> DiskTrouble {
         let handles = self.replicas.all();
@@ -72,7 +33,7 @@ impl Shared {
             is_refusing.then_some((it.log.bucket_id(), status.last_index))
         };
         DiskTrouble {
-            shortage: self.database.disk_shortage(),
+            shortage: self.cx.database.disk_shortage(),
             out_of_space: buckets(|it| it.log.is_out_of_space()),
             stuck: buckets(|it| it.status().is_stuck),
             reserve_grants: handles.iter().filter_map(grant).collect(),
@@ -88,7 +49,7 @@ impl Shared {
         handle.set_short_voters(voters.iter().filter(is_short).copied().collect());
         let grants = voters.iter().filter_map(|id| disk_of(id)?.reserve_grants.get(&bucket_id));
         handle.log.grant_reserve(grants.max().copied().unwrap_or(0));
-        let up = || voters.iter().filter(|id| self.is_up(node_of(**id)));
+        let up = || voters.iter().filter(|id| self.peers.is_up(node_of(**id)));
         let full = up().filter_map(disk_of).filter(|it| it.out_of_space.contains(&bucket_id));
         let full: Vec<_> = full.filter_map(|it| it.shortage).collect();
         let is_majority = |count: usize| 2 * count > voters.len();
@@ -100,5 +61,45 @@ impl Shared {
                 needed_bytes,
             }),
         );
+    }
+}
+
+impl ReplicaHost {
+    /// For each local replica that is out of disk space, periodically fetches the log records of trims and erasures
+    /// from other nodes, so that the replica can compact its log. Runs until the node stops.
+    pub(crate) async fn keep_previewing(self: Arc<Self>) {
+        loop {
+            self.cx.io.sleep(PREVIEW_INTERVAL).await;
+            let mut handles = self.replicas.all();
+            handles.retain(|it| it.log.is_out_of_space());
+            for handle in &handles {
+                let previewed = handle.retired.run_until_cancelled(self.preview(handle)).await;
+                if let Some(Err(error)) = previewed {
+                    tracing::debug!(bucket = handle.log.bucket_id(), %error, "failed to read the trims that this replica lacks; retrying");
+                }
+            }
+        }
+    }
+
+    async fn preview(&self, handle: &Arc<ReplicaHandle>) -> Result<(), ReadError> {
+        let hidden = self.cx.database.hidden_partition(handle.log.bucket_id());
+        while let Some(hidden) = hidden.filter(|_| self.reads.checks_removals()) {
+            let range = ReadRange::from(handle.log.previewed_notes(), PREVIEW_NOTES.get());
+            let notes = Box::pin(self.reads.read_stream(
+                ReadMode::Linearizable,
+                hidden,
+                &NoteStream::Removals.id(),
+                range,
+            ))
+            .await?;
+            if !notes.events.is_empty() {
+                self.cx.io.mark(site!("replica.previewed_trims"));
+                handle.log.preview_notes(&notes.events);
+            }
+            if !notes.has_more {
+                break;
+            }
+        }
+        Ok(())
     }
 }

@@ -10,13 +10,14 @@
 //! placement from it.
 
 use sierradb::Feature;
-use sierradb_io::{NodeId, mutant};
+use sierradb_io::mutant;
 
 use super::features::EnableError;
+use super::registry::Registry;
 use crate::base::limits::{AMEND_TIMEOUT, CALL_TIMEOUT};
-use crate::node::handle::Node;
+use crate::read::local::ReadMode;
 use crate::topology::table::{AmendError, Row, Table};
-use crate::topology::zone::{Zone, Zones};
+use crate::topology::zone::Zones;
 
 /// Why the zones could not be recorded.
 #[derive(Debug, thiserror::Error)]
@@ -27,33 +28,25 @@ pub(super) enum ZoningError {
     Amend(#[from] AmendError),
 }
 
-impl Node {
-    /// Returns the zone that the node table records for `node`, which is the one that placement uses.
-    pub fn zone_of(&self, node: NodeId) -> Option<Zone> {
-        self.shared.layout().table.zone_of(node).cloned()
-    }
-
-    /// Returns the zone that `node` was started with, or `None` if it has none or is down.
-    pub fn configured_zone_of(&self, node: NodeId) -> Option<Zone> {
-        match node == self.id() {
-            true => self.shared.greeting().zone().cloned(),
-            false => self.shared.greetings().get(&node)?.zone().cloned(),
-        }
-    }
-
+impl Registry {
     /// Records the announced zones if they differ from the table. Only the leader of bucket 0 calls this.
     pub(super) async fn record_zones(&self) -> Result<(), ZoningError> {
-        let (io, layout) = (&self.shared.io, self.shared.layout());
+        let (io, layout) = (&self.cx.io, self.peers.layout());
         if self.due_zones(&layout.table).is_none() {
             return Ok(());
         }
         if layout.table.zones.is_none() && !mutant!(io, zones_without_flag) {
-            let enabled = io.timeout(AMEND_TIMEOUT, Box::pin(self.enable(Feature::Zones))).await;
+            let enabled = io
+                .timeout(
+                    AMEND_TIMEOUT,
+                    Box::pin(self.features.enable(ReadMode::Linearizable, Feature::Zones)),
+                )
+                .await;
             enabled.ok_or(EnableError::Unavailable)??;
         }
         let change = |table: &Table| self.due_zones(table).map_or(Ok(None), |it| table.rezoned(it));
         // After a timeout or a lost leadership, the leader's next pass tries again.
-        io.timeout(CALL_TIMEOUT, self.shared.change_table(change)).await.flatten().transpose()?;
+        io.timeout(CALL_TIMEOUT, self.change_table(change)).await.flatten().transpose()?;
         Ok(())
     }
 
@@ -61,8 +54,8 @@ impl Node {
     fn due_zones(&self, table: &Table) -> Option<Zones> {
         let zone = |node| {
             let zone = match table.zone_of(node).cloned() {
-                Some(recorded) if mutant!(self.shared.io, zone_change_ignored) => recorded,
-                recorded => self.configured_zone_of(node).or(recorded)?,
+                Some(recorded) if mutant!(self.cx.io, zone_change_ignored) => recorded,
+                recorded => self.peers.configured_zone_of(node).or(recorded)?,
             };
             Some((node, zone))
         };

@@ -11,6 +11,7 @@
 
 pub(crate) mod access;
 pub(crate) mod filter;
+pub(crate) mod greeting;
 pub(crate) mod raft;
 pub(crate) mod read;
 pub(crate) mod report;

@@ -7,6 +7,8 @@ use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use sierradb::replica::Membership;
 
+use super::rpc::if_there;
+
 /// A node's report on its replicas and its disk.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Report {
@@ -148,12 +150,6 @@ impl Stage {
             Self::Paused => ("paused", "run `sierradb cluster resume` to continue"),
         }
     }
-}
-
-fn if_there<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default>(
-    deserializer: D,
-) -> Result<T, D::Error> {
-    Ok(T::deserialize(deserializer).unwrap_or_default())
 }
 
 fn put_members<S: Serializer>(members: &Membership, serializer: S) -> Result<S::Ok, S::Error> {

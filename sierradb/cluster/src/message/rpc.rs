@@ -14,10 +14,9 @@ use smallvec::SmallVec;
 use uuid::Uuid;
 
 use super::filter::WireConditions;
+use super::greeting::Greeting;
 use super::read::{Question, ReadReply};
 use super::report::Report;
-use crate::append::batch::Mark;
-use crate::peers::trust::{Greeting, if_there};
 use crate::topology::table::{AmendError, Amendment, Table};
 use crate::topology::zone::Zones;
 
@@ -185,6 +184,10 @@ const END_BYTES: usize = 8;
 
 /// The encoded size of the result of a one-event append, including its length prefix.
 const APPENDED_BYTES: usize = 69;
+
+/// An append's partition and the id of its first event. They identify the append when a node asks the leader whether
+/// the append is stored.
+pub(crate) type Mark = (u16, Uuid);
 
 /// Index, term and frame of a log entry.
 pub(crate) type EntryParts = (u64, u64, Bytes);
@@ -492,6 +495,14 @@ impl Envelope {
         }
         Ok((envelope, clock_ns.unwrap_or(0)))
     }
+}
+
+/// Deserializes a field at the end of a message. Returns the default if it is missing, as in messages from earlier
+/// releases.
+pub(super) fn if_there<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default>(
+    deserializer: D,
+) -> Result<T, D::Error> {
+    Ok(T::deserialize(deserializer).unwrap_or_default())
 }
 
 #[cfg(test)]

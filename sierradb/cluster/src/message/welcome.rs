@@ -7,15 +7,13 @@ use serde::{Deserialize, Serialize};
 use sierradb_io::{Class, ClusterLink, LinkEvent, NodeId};
 use uuid::Uuid;
 
-use crate::message::rpc::{Content, Envelope};
-use crate::node::handle::Shared;
-use crate::peers::trust::{Greeting, if_there};
+use super::rpc::{Content, Envelope, if_there};
 use crate::topology::table::{Charter, NodeState, Table};
 
 /// The information that a new directory needs to join a cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Welcome {
-    node: u32,
+    pub(crate) node: u32,
     pub(crate) incarnation: Uuid,
     pub(crate) table: Table,
     /// The node that sent the welcome.
@@ -24,16 +22,16 @@ pub struct Welcome {
     pub address: String,
     /// Further information about the cluster. Release 0.5.0 neither sends nor reads this field.
     #[serde(deserialize_with = "if_there")]
-    details: Option<Details>,
+    pub(crate) details: Option<Details>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-struct Details {
-    cluster_name: String,
+pub(crate) struct Details {
+    pub(crate) cluster_name: String,
     /// The last known cluster address of each other member.
-    addresses: Vec<(u32, String)>,
+    pub(crate) addresses: Vec<(u32, String)>,
     /// The order clock (the clock that orders events across buckets) of the node that sent the welcome.
-    order_clock_ns: u64,
+    pub(crate) order_clock_ns: u64,
 }
 
 impl Welcome {
@@ -123,40 +121,6 @@ impl Welcome {
         let (mut welcome, trailer) = postcard::take_from_bytes::<Self>(bytes).ok()?;
         welcome.table = welcome.table.with_trailer(trailer)?;
         welcome.table.row(welcome.node()).is_some().then_some(welcome)
-    }
-}
-
-impl Shared {
-    /// Builds the welcome message for the data directory with id `incarnation`, which is to join the cluster as `node`.
-    pub(crate) fn welcome(&self, node: NodeId, incarnation: Uuid, table: Table) -> Welcome {
-        let cluster_name = self.greeting().extras.as_ref().map(|it| it.cluster_name.clone());
-        let addresses = self.addresses().iter().map(|(node, at)| (node.0, at.clone())).collect();
-        let order_clock_ns = self.database.order_clock_ns();
-        let details =
-            cluster_name.map(|cluster_name| Details { cluster_name, addresses, order_clock_ns });
-        Welcome {
-            node: node.0,
-            incarnation,
-            table,
-            from: self.id().0,
-            address: String::new(),
-            details,
-        }
-    }
-}
-
-/// Returns the client address of a greeting's sender. If the sender listens on all interfaces, the host is taken from
-/// `link_address`.
-pub(crate) fn reachable_client_address(
-    greeting: &Greeting,
-    link_address: Option<String>,
-) -> String {
-    let told = &greeting.client_address;
-    let port = told.strip_prefix("0.0.0.0:").or_else(|| told.strip_prefix("[::]:"));
-    match port.zip(link_address.as_ref().and_then(|address| address.split('/').nth(2))) {
-        Some((port, host)) if host.contains(':') => format!("[{host}]:{port}"),
-        Some((port, host)) => format!("{host}:{port}"),
-        None => told.clone(),
     }
 }
 

@@ -14,13 +14,12 @@ use sierradb::Database;
 use sierradb_io::{Class, ClusterLink, Io, LinkEpoch, LinkEvent, Mono, NodeId, mutant, site};
 use uuid::Uuid;
 
+use super::options::{Beginning, NodeOptions};
 use crate::base::ids::index_of;
 use crate::base::limits::{GREET_AGAIN, WAITING_TOLD};
+use crate::message::greeting::{Greeting, NODE_ID_TAKEN, reachable_client_address};
 use crate::message::rpc::{Content, Envelope};
-use crate::message::welcome::reachable_client_address;
-use crate::node::start::{Beginning, NodeOptions};
 use crate::peers::record::{Record, RecordError, identity_of};
-use crate::peers::trust::{Greeting, NODE_ID_TAKEN};
 use crate::topology::table::{Charter, Row, Table};
 
 /// Why a data directory cannot join the cluster.
@@ -256,7 +255,7 @@ impl Applicant<'_> {
 
     /// Sends a greeting. Failures are ignored, because greetings are repeated.
     fn greet(&self, peer: NodeId) {
-        let mut greeting = Greeting::new(self.record, self.options);
+        let mut greeting = self.options.greeting(self.record);
         if let Some(extras) = &mut greeting.extras {
             // The other founders may not have this seed, and must not create the cluster either.
             extras.is_stand_in |= self.foreign_seed().is_some();

@@ -3,9 +3,13 @@
 //! [`start`] opens the data directory, which [`bootstrap`] makes a member if it is new. [`handle`] then creates the
 //! parts of the node and their tasks. Only this layer knows all parts.
 
+mod access;
+mod admin;
 pub(crate) mod bootstrap;
-pub(crate) mod coordinator;
+mod coordinator;
 mod dispatch;
+mod events;
 pub(crate) mod handle;
+pub(crate) mod options;
 pub(crate) mod start;
 pub(crate) mod status;

@@ -4,70 +4,21 @@
 //! a replica that has lost its state is never recreated under its old id.
 
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
 
 use sierradb::replica::{Members, ReplicaLog};
 use sierradb::{Database, DatabaseOptions, Feature, OpenError};
 use sierradb_io::{ClusterLink, Io, LinkEpoch, NodeId, mutant};
 use uuid::Uuid;
 
+use super::bootstrap::{Applicant, JoinError, first_table, note_met};
+use super::handle::Node;
+use super::options::{Beginning, NodeOptions};
 use crate::base::ids::index_of;
-use crate::base::limits::{DEFAULT_COPY_BYTES_PER_SECOND, DEFAULT_REPLACE_AFTER};
-use crate::message::welcome::Welcome;
-use crate::node::bootstrap::{Applicant, JoinError, first_table, note_met};
-use crate::node::handle::Node;
 use crate::peers::record::{Record, new_name};
 use crate::peers::trust::Trust;
 use crate::topology::table::{Charter, Table};
-use crate::topology::zone::Zone;
-
-/// The configuration of a node.
-#[derive(Debug, Clone)]
-pub struct NodeOptions {
-    /// The data directory.
-    pub dir: PathBuf,
-    /// The storage options. Partition count, bucket count and segment size must be the same on all nodes.
-    pub database: DatabaseOptions,
-    /// How the node becomes a cluster member, if it is not one yet.
-    pub beginning: Beginning,
-    /// The address on which this node serves clients. Other nodes show it to operators.
-    pub client_address: String,
-    /// The cluster name, which is passed to joining nodes; empty for the default.
-    pub cluster_name: String,
-    /// Minimum wait before founding a cluster, so that a member of an existing cluster has time to connect.
-    pub first_start_wait: Duration,
-    /// Downtime after which a node's replicas move elsewhere, if there are more nodes than replicas per bucket. Zero
-    /// disables this.
-    pub replace_after: Duration,
-    /// How fast a leader reads the log of a bucket for new replicas.
-    pub copy_bytes_per_second: u64,
-    /// The zone that this node runs in.
-    pub zone: Option<Zone>,
-}
-
-/// How a directory becomes a member of a cluster.
-#[derive(Debug, Clone)]
-pub enum Beginning {
-    /// Create a new cluster of the nodes 1 to `nodes`, all of which have new data directories.
-    Together {
-        /// The number of founding nodes.
-        nodes: u16,
-        /// The replication factor, capped at `nodes`.
-        factor: u16,
-        /// The cluster id, which must be the same on all founders and unique to the cluster.
-        cluster: u128,
-    },
-    /// Start as the first node of a cluster that others will join. The directory may hold the events of a single
-    /// server.
-    Alone {
-        /// The replication factor, which applies once there are enough nodes.
-        factor: u16,
-    },
-    /// Join an existing cluster, using the welcome from one of its members.
-    Joining(Box<Welcome>),
-}
 
 /// The cluster membership that is recorded in a data directory.
 #[derive(Debug, Clone)]
@@ -111,47 +62,6 @@ pub struct OpenNode {
     logs: Vec<ReplicaLog>,
     record: Record,
     charter: Charter,
-}
-
-impl NodeOptions {
-    /// Returns the default options for a node with this directory.
-    pub fn new(dir: PathBuf, database: DatabaseOptions, beginning: Beginning) -> Self {
-        Self {
-            dir,
-            database,
-            beginning,
-            client_address: String::new(),
-            cluster_name: String::new(),
-            first_start_wait: Duration::ZERO,
-            replace_after: DEFAULT_REPLACE_AFTER,
-            copy_bytes_per_second: DEFAULT_COPY_BYTES_PER_SECOND,
-            zone: None,
-        }
-    }
-
-    /// Returns the cluster settings from the configuration. Their database id is nil, unless this node is joining an
-    /// existing cluster and has the id from its welcome message.
-    fn charter(&self, io: &Io) -> Charter {
-        let (cluster, founders, factor) = match &self.beginning {
-            Beginning::Joining(welcome) => return welcome.charter().clone(),
-            Beginning::Together { nodes, factor, cluster } => {
-                (Uuid::from_u128(*cluster), *nodes, *factor.min(nodes))
-            }
-            Beginning::Alone { factor } => (new_name(io), 1, *factor),
-        };
-        let DatabaseOptions { partition_count, bucket_count, segment_size_bytes, .. } =
-            self.database;
-        Charter {
-            cluster,
-            identity: Uuid::nil(),
-            founders,
-            factor,
-            partition_count,
-            bucket_count,
-            segment_size_bytes,
-            max_transaction_bytes: 0,
-        }
-    }
 }
 
 impl Node {

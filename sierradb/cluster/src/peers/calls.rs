@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use futures_util::future::Either;
@@ -11,8 +11,8 @@ use sierradb_io::{Class, ClusterLink, Fut, Io, LinkEpoch, NodeId, SendError, Tas
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, oneshot};
 
 use crate::base::limits::{CALL_TIMEOUT, WAITING_REPLIES_BYTES, WAITING_REPLY_OVERHEAD_BYTES};
+use crate::base::mutex::lock;
 use crate::message::rpc::{Content, Envelope};
-use crate::node::handle::Shared;
 
 /// The future of a reply. It is boxed only in simulation.
 pub(crate) type Reply =
@@ -69,15 +69,14 @@ impl AsRef<[u8]> for FrameWithSlot {
 
 /// A guard that marks an append batch as in flight until it is dropped.
 pub(crate) struct InWork {
-    calls: Arc<Shared>,
+    calls: Arc<Calls>,
     work: Work,
 }
 
 impl Drop for InWork {
     fn drop(&mut self) {
-        let calls = &self.calls.calls;
-        calls.lock().in_work.remove(&self.work);
-        calls.worked.notify_waiters();
+        lock(&self.calls.state).in_work.remove(&self.work);
+        self.calls.worked.notify_waiters();
     }
 }
 
@@ -100,10 +99,6 @@ impl Calls {
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, CallTable> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Sends a request to `peer`. The reply may never arrive; the channel closes when the link goes down.
     ///
     /// # Errors
@@ -120,6 +115,11 @@ impl Calls {
         })))
     }
 
+    /// Sends a request to `peer`, and returns the reply if it arrives within `CALL_TIMEOUT`.
+    pub(crate) async fn call(&self, peer: NodeId, content: Content) -> Option<Content> {
+        self.io.timeout(CALL_TIMEOUT, self.ask(peer, content).ok()?).await?.ok()
+    }
+
     /// Like `ask`, but also returns the request number.
     ///
     /// # Errors
@@ -130,7 +130,7 @@ impl Calls {
         content: Content,
     ) -> Result<(u64, oneshot::Receiver<Content>), SendError> {
         // Send under the lock, so that request numbers increase on every link.
-        let mut state = self.lock();
+        let mut state = lock(&self.state);
         state.last_number += 1;
         let number = state.last_number;
         self.link.try_send(peer, Class::Rpc, self.encode(number, content))?;
@@ -208,7 +208,7 @@ impl Calls {
 
     /// Delivers a reply to the caller that is waiting for it.
     pub(crate) fn answered(&self, id: CallId, content: Content) {
-        let mut state = self.lock();
+        let mut state = lock(&self.state);
         let is_asked = state.waiting.get(&id.number).is_some_and(|(asked, _)| *asked == id.peer);
         if is_asked && let Some((_, tell)) = state.waiting.remove(&id.number) {
             tell.send(content).unwrap_or_default(); // the caller may have given up
@@ -217,7 +217,7 @@ impl Calls {
 
     /// Whether a request is newer than all earlier ones from `peer`. Reordered and duplicate requests must be ignored.
     pub(crate) fn is_next(&self, peer: NodeId, epoch: LinkEpoch, number: u64) -> bool {
-        let mut state = self.lock();
+        let mut state = lock(&self.state);
         let last = state.heard.insert(peer, (epoch, number));
         match last.filter(|last| *last >= (epoch, number)) {
             Some(last) => {
@@ -231,7 +231,7 @@ impl Calls {
     /// Returns true if `after`, the predecessor that append request `id` names, is 0 or the last request accepted from
     /// this peer for the bucket. If so, records `id` as the last accepted request.
     pub(crate) fn is_in_line(&self, id: CallId, bucket_id: u16, after: u64) -> bool {
-        let mut state = self.lock();
+        let mut state = lock(&self.state);
         let last = state.appends.entry((id.peer, bucket_id)).or_default();
         let is_in_line = after == 0 || after == *last;
         if is_in_line {
@@ -241,21 +241,21 @@ impl Calls {
     }
 
     /// Marks an append batch from `peer` as in flight.
-    pub(crate) fn begin_work(shared: &Arc<Shared>, peer: NodeId, bucket_id: u16) -> InWork {
-        let mut state = shared.calls.lock();
+    pub(crate) fn begin_work(self: &Arc<Self>, peer: NodeId, bucket_id: u16) -> InWork {
+        let mut state = lock(&self.state);
         state.last_work += 1;
         let work = (peer, bucket_id, state.last_work);
         state.in_work.insert(work);
-        InWork { calls: Arc::clone(shared), work }
+        InWork { calls: Arc::clone(self), work }
     }
 
     /// Waits until the appends from `peer` to a bucket that are now in flight have been answered.
     pub(crate) async fn worked_off(&self, peer: NodeId, bucket_id: u16) {
-        let last = self.lock().last_work;
+        let last = lock(&self.state).last_work;
         loop {
             let worked = self.worked.notified();
             let before = (peer, bucket_id, 0)..=(peer, bucket_id, last);
-            if self.lock().in_work.range(before).next().is_none() {
+            if lock(&self.state).in_work.range(before).next().is_none() {
                 return;
             }
             worked.await;
@@ -264,7 +264,7 @@ impl Calls {
 
     /// Fails all pending requests to `peer`, whose link is down.
     pub(crate) fn lost(&self, peer: NodeId) {
-        self.lock().waiting.retain(|_, (asked, _)| *asked != peer);
+        lock(&self.state).waiting.retain(|_, (asked, _)| *asked != peer);
     }
 }
 

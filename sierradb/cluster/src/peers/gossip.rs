@@ -1,13 +1,14 @@
 //! The latest [`Report`] from each node. Reports are hints: a stale one can waste work but cannot lose data.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use sierradb_io::{LinkEpoch, Mono, NodeId};
 use tokio::sync::Notify;
 
 use crate::base::ids::node_of;
 use crate::base::limits::REPORT_STALE;
+use crate::base::mutex::lock;
 use crate::message::report::{CopyBytes, Held, Lead, Report};
 
 /// The latest reports of all nodes, including this one.
@@ -29,13 +30,9 @@ struct Heard {
 pub(crate) struct Reports(BTreeMap<NodeId, Arc<Report>>);
 
 impl Gossip {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, Heard>> {
-        self.heard.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Stores a report, unless a newer one has already arrived.
     pub(crate) fn hear(&self, node: NodeId, place: (LinkEpoch, u64), at: Mono, report: Report) {
-        let mut heard = self.lock();
+        let mut heard = lock(&self.heard);
         if heard.get(&node).is_none_or(|known| known.place < place) {
             heard.insert(node, Heard { place, at, report: Arc::new(report) });
             self.came.notify_one();
@@ -44,11 +41,11 @@ impl Gossip {
 
     /// Discards the report of a node that is down or was replaced.
     pub(crate) fn forget(&self, node: NodeId) {
-        self.lock().remove(&node);
+        lock(&self.heard).remove(&node);
     }
 
     pub(crate) fn fresh(&self, now: Mono) -> Reports {
-        let heard = self.lock();
+        let heard = lock(&self.heard);
         let fresh = heard.iter().filter(|(_, it)| now.since(it.at) < REPORT_STALE);
         Reports(fresh.map(|(node, it)| (*node, Arc::clone(&it.report))).collect())
     }

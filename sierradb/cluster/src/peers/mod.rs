@@ -12,4 +12,5 @@
 pub(crate) mod calls;
 pub(crate) mod gossip;
 pub(crate) mod record;
+pub(crate) mod state;
 pub(crate) mod trust;

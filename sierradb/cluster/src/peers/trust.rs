@@ -10,24 +10,13 @@ mod recompute;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use bytes::Bytes;
-use serde::{Deserialize, Deserializer, Serialize};
-use sierradb::Feature;
 use sierradb_io::{ClusterLink, Io, LinkEpoch, Mono, NodeId, Proof, mutant};
-use uuid::Uuid;
 
 use super::record::{Member, Record};
 use crate::base::ids::index_of;
 use crate::base::limits::NOTE_AGAIN;
-use crate::message::access::{Access, Secret};
-use crate::message::rpc::{Content, Envelope};
-use crate::node::start::NodeOptions;
+use crate::message::greeting::{Greeting, NODE_ID_TAKEN};
 use crate::topology::table::Table;
-use crate::topology::zone::{Zone, Zones};
-
-/// The inter-node protocol version, which determines the messages that a node understands. A release that adds a kind
-/// of message increments it. Releases that send no version are treated as version 0.
-const PROTOCOL: u32 = 3;
 
 /// The reason for refusing a peer temporarily, when this node could not yet save the details from the peer's greeting.
 pub(crate) const NOT_NOTED: &str = "NOT_NOTED";
@@ -35,181 +24,11 @@ pub(crate) const NOT_NOTED: &str = "NOT_NOTED";
 /// The reason for refusing a peer that runs on an older copy of its data directory.
 pub(crate) const BOOT_WENT_BACK: &str = "BOOT_WENT_BACK";
 
-/// The reason for refusing a peer when another process is connected with the same node id. The id of that process's
-/// data directory follows this prefix.
-pub(crate) const NODE_ID_TAKEN: &str = "NODE_ID_TAKEN ";
-
 /// The reason for refusing a peer when one of the two nodes has enabled a feature that the other node's release lacks.
 pub(crate) const FEATURE_UNSUPPORTED: &str = "FEATURE_UNSUPPORTED";
 
 /// The reason for refusing a peer whose transport key differs from the key recorded for it.
 const KEY_CHANGED: &str = "KEY_CHANGED";
-
-/// The message with which a node identifies itself on every new link.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Greeting {
-    pub(crate) incarnation: Uuid,
-    pub(crate) boot: u64,
-    /// The random ids of the sender's most recent startups.
-    pub(crate) lives: Vec<u64>,
-    /// The data directory id of each member, by node id. Empty if the sender has no cluster yet.
-    pub(crate) members: BTreeMap<u32, Uuid>,
-    /// The address on which the sender serves clients.
-    pub(crate) client_address: String,
-    /// Whether the sender wants a greeting in reply.
-    pub(crate) asks_back: bool,
-    /// The fields added in release 0.5.0. Release 0.4.0 neither sends nor reads them.
-    #[serde(deserialize_with = "if_there")]
-    pub(crate) sequel: Option<Sequel>,
-    /// The fields added in protocol version 1. Release 0.5.0 neither sends nor reads them.
-    #[serde(deserialize_with = "if_there")]
-    pub(crate) extras: Option<Extras>,
-    /// The zones. Release 0.6.0 neither sends nor reads them.
-    #[serde(deserialize_with = "if_there")]
-    pub(crate) zones: Option<ZoneTrailer>,
-}
-
-/// The part of a greeting that is sent by releases which support zones.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub(crate) struct ZoneTrailer {
-    /// The zone that the sender was started with.
-    own: Option<Zone>,
-    /// The zones of the sender's node table.
-    pub(crate) table: Option<Zones>,
-}
-
-/// The part of a greeting that nodes send from protocol 1 on.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Extras {
-    /// The sender's [`PROTOCOL`].
-    protocol: u32,
-    /// Whether an existing cluster lists another directory for the sender, which therefore cannot found a cluster.
-    pub(crate) is_stand_in: bool,
-    pub(crate) cluster_name: String,
-    /// The sender's authentication settings; `None` until its server has published them.
-    pub(crate) access: Option<Access>,
-    /// Whether the sender asks for the receiver's user definitions.
-    pub(crate) wants_users: bool,
-    /// The sender's user definitions. They are sent only to a trusted peer that has asked for them.
-    pub(crate) users: Option<Secret>,
-    /// The names of the features that the sender's release has.
-    pub(crate) supported: Vec<String>,
-    /// The names of the features that the sender has enabled.
-    pub(crate) enabled: Vec<String>,
-    /// The sender's order clock (the clock that orders events across buckets). Nodes that join a former single server
-    /// cannot recover it from the logs, because a single server serves `EALL ... ORDERED` without logging its clock.
-    pub(crate) order_clock_ns: u64,
-}
-
-/// The part of a greeting that is sent by versions which support membership changes.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Sequel {
-    /// The sender's node table, if it belongs to a cluster.
-    pub(crate) table: Option<Table>,
-}
-
-/// Deserializes an optional field at the end of a message. Returns `None` if it is missing, as in messages from earlier
-/// releases.
-pub(crate) fn if_there<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
-    deserializer: D,
-) -> Result<Option<T>, D::Error> {
-    Ok(Option::deserialize(deserializer).unwrap_or(None))
-}
-
-impl Greeting {
-    /// Creates a greeting from this node's record. It asks for a greeting in reply.
-    pub(crate) fn new(record: &Record, options: &NodeOptions) -> Self {
-        Self {
-            incarnation: record.incarnation,
-            boot: record.boot,
-            lives: record.lives.clone(),
-            members: record.directories(),
-            client_address: options.client_address.clone(),
-            asks_back: true,
-            sequel: Some(Sequel { table: record.table.clone() }),
-            extras: Some(Extras {
-                protocol: PROTOCOL,
-                is_stand_in: record.is_stand_in,
-                cluster_name: options.cluster_name.clone(),
-                access: None,
-                wants_users: false,
-                users: None,
-                supported: Feature::KNOWN.iter().map(|it| it.name().to_owned()).collect(),
-                enabled: Vec::new(),
-                order_clock_ns: 0,
-            }),
-            zones: Some(ZoneTrailer {
-                own: options.zone.clone(),
-                table: record.table.as_ref().and_then(|table| table.zones.clone()),
-            }),
-        }
-    }
-
-    /// Replaces the node table that the greeting carries.
-    pub(crate) fn set_table(&mut self, table: &Table) {
-        self.members = table.rows.iter().map(|row| (row.node().0, row.incarnation)).collect();
-        self.sequel = Some(Sequel { table: Some(table.clone()) });
-        self.zones.iter_mut().for_each(|it| it.table.clone_from(&table.zones));
-    }
-
-    pub(crate) fn encode(self) -> Bytes {
-        Envelope { number: 0, content: Content::Greeting(self) }.encode()
-    }
-
-    /// Returns the refusal for any other process that claims the node id of this greeting's sender.
-    pub(crate) fn rejection_of_rivals(&self) -> Bytes {
-        let reason = format!("{NODE_ID_TAKEN}{}", self.incarnation);
-        Envelope { number: 0, content: Content::Dismissed { reason } }.encode()
-    }
-
-    pub(crate) fn is_stand_in(&self) -> bool {
-        self.extras.as_ref().is_some_and(|extras| extras.is_stand_in)
-    }
-
-    /// Whether the sender's version is too old to support membership changes.
-    pub(crate) fn is_outdated(&self) -> bool {
-        self.sequel.is_none()
-    }
-
-    /// Returns the sender's [`PROTOCOL`].
-    pub(crate) fn protocol(&self) -> u32 {
-        self.extras.as_ref().map_or(0, |extras| extras.protocol)
-    }
-
-    /// Returns the greeting as release 0.5.0, which has protocol 0, reads and sends it.
-    pub(crate) fn without_extras(self) -> Self {
-        Self { extras: None, zones: None, ..self }
-    }
-
-    /// Returns the sender's order clock, or 0 if the sender's release does not send one.
-    pub(crate) fn order_clock_ns(&self) -> u64 {
-        self.extras.as_ref().map_or(0, |extras| extras.order_clock_ns)
-    }
-
-    /// Returns the sender's data directory id if the sender has no cluster yet and is waiting to join one.
-    pub(crate) fn newcomer(&self) -> Option<Uuid> {
-        (self.members.is_empty() && !self.is_outdated()).then_some(self.incarnation)
-    }
-
-    /// Returns the zone that the sender was started with.
-    pub(crate) fn zone(&self) -> Option<&Zone> {
-        self.zones.as_ref()?.own.as_ref()
-    }
-
-    /// Returns the sender's node table, including its zones.
-    pub(crate) fn table(&self) -> Option<Table> {
-        let zones = self.zones.as_ref().and_then(|it| it.table.clone());
-        Some(self.sequel.as_ref()?.table.clone()?.with_zones(zones))
-    }
-
-    /// Returns true if the sender's startup history includes the last startup recorded in `known`. Also true if `known`
-    /// records no startup, or one that is too old to be in the history.
-    fn remembers(&self, known: &Member) -> bool {
-        let Some(since) = self.boot.checked_sub(known.boot) else { return false };
-        let since = usize::try_from(since).unwrap_or(usize::MAX);
-        known.boot == 0 || self.lives.iter().rev().nth(since).is_none_or(|life| *life == known.life)
-    }
-}
 
 /// Tracks the peers that this node trusts, and owns the cluster record.
 pub(crate) struct Trust {
@@ -399,7 +218,7 @@ impl Trust {
         if known.incarnation != greeting.incarnation && !mutant!(self.io, stranger_trusted) {
             return Err("INCARNATION_CHANGED");
         }
-        if !greeting.remembers(&known) && !mutant!(self.io, older_copy_trusted) {
+        if !remembers(greeting, &known) && !mutant!(self.io, older_copy_trusted) {
             return Err(BOOT_WENT_BACK);
         }
         Ok(known)
@@ -459,15 +278,25 @@ fn tell_refusal(index: u32, reason: &str, greeting: &Greeting) {
     }
 }
 
+/// Returns true if the sender's startup history includes the last startup recorded in `known`. Also true if `known`
+/// records no startup, or one that is too old to be in the history.
+fn remembers(greeting: &Greeting, known: &Member) -> bool {
+    let Some(since) = greeting.boot.checked_sub(known.boot) else { return false };
+    let since = usize::try_from(since).unwrap_or(usize::MAX);
+    known.boot == 0 || greeting.lives.iter().rev().nth(since).is_none_or(|life| *life == known.life)
+}
+
 #[cfg(test)]
 mod tests {
+    use bytes::Bytes;
     use sierradb_io::sim::Fault;
     use sierradb_io::{Class, Fut, LinkEvent, SendError};
+    use uuid::Uuid;
 
     use super::*;
+    use crate::message::greeting::Sequel;
     use crate::topology::table::Amendment;
     use crate::topology::table::tests::table;
-    use crate::topology::zone::tests::zones;
 
     /// A link that never delivers anything.
     struct NoLink;
@@ -519,14 +348,14 @@ mod tests {
         let known = Member { boot: 7, life: 70, ..Member::default() };
         let original = [(7, vec![60, 70]), (9, vec![70, 80, 90]), (200, vec![1990, 2000])];
         for (boot, lives) in original {
-            assert!(greeting(boot, &lives).remembers(&known), "{boot}");
+            assert!(remembers(&greeting(boot, &lives), &known), "{boot}");
         }
         let copies = [(6, vec![60]), (7, vec![60, 71]), (8, vec![60, 71, 81])];
         for (boot, lives) in copies {
-            assert!(!greeting(boot, &lives).remembers(&known), "{boot}");
+            assert!(!remembers(&greeting(boot, &lives), &known), "{boot}");
         }
         let unheard = Member { boot: 0, life: 0, ..known };
-        assert!(greeting(1, &[10]).remembers(&unheard));
+        assert!(remembers(&greeting(1, &[10]), &unheard));
     }
 
     #[test]
@@ -541,43 +370,6 @@ mod tests {
             (postcard::from_bytes(&bytes), postcard::from_bytes(&bytes)),
             (Ok(old), Ok(new))
         );
-    }
-
-    #[test]
-    fn greetings_are_compatible_with_release_0_5() {
-        let mut record = Record::fresh(NodeId(1), Uuid::from_u128(1));
-        record.set_table(table(3, 3));
-        let beginning = crate::Beginning::Alone { factor: 3 };
-        let new = Greeting::new(
-            &record,
-            &NodeOptions::new("/data".into(), Default::default(), beginning),
-        );
-        let Greeting { incarnation, boot, lives, members, sequel, .. } = new.clone();
-        let old = (incarnation, boot, lives, members, String::new(), true, sequel);
-        let bytes = postcard::to_extend(&old, Vec::new()).unwrap();
-        assert_eq!(postcard::from_bytes(&bytes), Ok(new.clone().without_extras()));
-        let bytes = postcard::to_extend(&new, Vec::new()).unwrap();
-        assert_eq!(
-            (postcard::from_bytes(&bytes), postcard::from_bytes(&bytes)),
-            (Ok(old), Ok(new))
-        );
-    }
-
-    #[test]
-    fn greetings_carry_zones_and_are_compatible_with_release_0_6() {
-        let mut record = Record::fresh(NodeId(1), Uuid::from_u128(1));
-        record.set_table(table(3, 3).with_zones(Some(zones("abc"))));
-        let beginning = crate::Beginning::Alone { factor: 3 };
-        let mut options = NodeOptions::new("/data".into(), Default::default(), beginning);
-        options.zone = Zone::try_from("d".to_owned()).ok();
-        let bytes = postcard::to_extend(&Greeting::new(&record, &options), Vec::new()).unwrap();
-        let new: Greeting = postcard::from_bytes(&bytes).unwrap();
-        assert_eq!((new.table(), new.zone()), (record.table, options.zone.as_ref()));
-        let Greeting { incarnation, boot, lives, members, sequel, extras, .. } = new.clone();
-        let old = (incarnation, boot, lives, members, String::new(), true, sequel, extras);
-        let old = postcard::to_extend(&old, Vec::new()).unwrap();
-        assert!(bytes.starts_with(&old));
-        assert_eq!(postcard::from_bytes(&old), Ok(Greeting { zones: None, ..new }));
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! Runs a linearizable read: locally if this node has a healthy replica, otherwise on another node that has one.
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 
 use futures_util::TryStreamExt;
 use futures_util::stream::FuturesUnordered;
@@ -11,32 +12,78 @@ use sierradb_io::{NodeId, mutant, site};
 use tokio::sync::oneshot;
 use uuid::Uuid;
 
+use super::demand::Demand;
+use super::large::SMALL_REPLY_BYTES;
+use super::local::ReadMode;
+use super::permits::ReadPermits;
+use super::watermarks::Watched;
+use super::{filtered, pieces};
+use crate::base::context::NodeContext;
 use crate::base::limits::{CALL_TIMEOUT, LEADER_WAIT};
+use crate::leadership::leaders::Leaders;
 use crate::message::read::{Question, ReadReply};
 use crate::message::rpc::Content;
-use crate::node::handle::{Node, Shared};
 use crate::peers::calls::CallId;
-use crate::read::large::SMALL_REPLY_BYTES;
-use crate::read::{filtered, pieces};
+use crate::peers::state::Peers;
+use crate::repair::tasks::Repairs;
+use crate::replication::replicas::Replicas;
 
-impl Node {
-    /// A linearizable [`Database::read_event`](sierradb::Database::read_event).
-    ///
-    /// # Errors
-    /// Fails with a [`ReadError`] if no replica can serve the read.
-    pub async fn read_event(&self, event_id: Uuid) -> Result<Option<EventRecord>, ReadError> {
-        let (shared, database) = (&self.shared, &self.shared.database);
+/// Routes reads to a current replica, and serves those that other nodes forward. [`Node`](crate::Node) documents them.
+pub(crate) struct ReadRouter {
+    pub(super) cx: Arc<NodeContext>,
+    pub(super) peers: Arc<Peers>,
+    pub(super) replicas: Arc<Replicas>,
+    pub(super) leaders: Arc<Leaders>,
+    pub(super) repairs: Arc<Repairs>,
+    /// For each bucket, the readers that wait for its new events.
+    pub(super) watched: Vec<Watched>,
+    pub(crate) read_permits: ReadPermits,
+    /// The clients that want local reads.
+    pub(crate) local_readers: Arc<Demand>,
+    /// The newest append time that a leader has reported to an ordered read.
+    pub(super) remote_event_ns: AtomicU64,
+}
+
+impl ReadRouter {
+    pub(crate) fn new(
+        cx: Arc<NodeContext>,
+        peers: Arc<Peers>,
+        replicas: Arc<Replicas>,
+        leaders: Arc<Leaders>,
+        repairs: Arc<Repairs>,
+    ) -> Arc<Self> {
+        let watched = (0..cx.database.bucket_count()).map(|_| Watched::default()).collect();
+        let (read_permits, local_readers, remote_event_ns) = Default::default();
+        Arc::new(Self {
+            cx,
+            peers,
+            replicas,
+            leaders,
+            repairs,
+            watched,
+            read_permits,
+            local_readers,
+            remote_event_ns,
+        })
+    }
+
+    pub(crate) async fn read_event(
+        self: &Arc<Self>,
+        mode: ReadMode,
+        event_id: Uuid,
+    ) -> Result<Option<EventRecord>, ReadError> {
+        let database = &self.cx.database;
         if let Ok(Some(event)) = database.read_event(event_id).await
-            && shared.may_serve_locally(event.partition_id).await
+            && self.repairs.may_serve_locally(event.partition_id).await
         {
             // A locally visible event is committed, so the leader need not be asked, unless the event may have been
             // erased or trimmed since.
-            if !shared.checks_removals() {
+            if !self.checks_removals() {
                 return Ok(Some(event));
             }
             let bucket_id = event.partition_id.get() % database.bucket_count();
             drop(event);
-            if let Some(event) = self.event_in(bucket_id, event_id).await? {
+            if let Some(event) = self.event_in(mode, bucket_id, event_id).await? {
                 return Ok(Some(event));
             }
         }
@@ -44,15 +91,16 @@ impl Node {
         let bucket_id = hinted.get() % database.bucket_count();
         // The ids that the server generates or derives name their partition, and an event there takes priority.
         let is_hinted = |event: &EventRecord| event.partition_id == hinted;
-        if matches!(event_id.get_version_num(), 7 | 8) && !self.serves(bucket_id) {
+        if matches!(event_id.get_version_num(), 7 | 8) && self.replicas.active(bucket_id).is_none()
+        {
             let question = Question::LikelyEvent { bucket_id, event_id };
-            let found = shared.ask(hinted, question, ReadError::NoLeader { bucket_id }).await?;
+            let found = self.ask(hinted, question, ReadError::NoLeader { bucket_id }).await?;
             if let Some(event) = found.events.into_iter().find(is_hinted) {
                 return Ok(Some(event));
             }
         }
         let mut lookups: FuturesUnordered<_> =
-            (0..database.bucket_count()).map(|it| self.event_in(it, event_id)).collect();
+            (0..database.bucket_count()).map(|it| self.event_in(mode, it, event_id)).collect();
         let mut best: Option<EventRecord> = None;
         while !best.as_ref().is_some_and(is_hinted)
             && let Some(found) = lookups.try_next().await?
@@ -62,66 +110,28 @@ impl Node {
         Ok(best)
     }
 
-    /// Like [`Self::read_event`], but needs only bucket `bucket_id`. It may miss the events of other buckets.
-    ///
-    /// # Errors
-    /// Fails with a [`ReadError`] if no replica can serve the read.
-    pub async fn read_event_in(
-        &self,
-        bucket_id: u16,
-        event_id: Uuid,
-    ) -> Result<Option<EventRecord>, ReadError> {
-        if mutant!(self.shared.io, written_without_read_index)
-            && let Ok(found) = self.shared.database.read_event_in(bucket_id, event_id).await
-        {
-            return Ok(found);
-        }
-        self.event_in(bucket_id, event_id).await
-    }
-
-    /// A linearizable [`Database::read_stream`](sierradb::Database::read_stream).
-    ///
-    /// # Errors
-    /// Fails with a [`ReadError`] if no replica can serve the read.
-    pub async fn read_stream(
-        &self,
+    pub(crate) async fn read_stream(
+        self: &Arc<Self>,
+        mode: ReadMode,
         partition: PartitionId,
         stream_id: &StreamId,
         range: ReadRange,
     ) -> Result<EventBatch, ReadError> {
         let mut events = Vec::new();
-        let visited = self.visit_stream(partition, stream_id, range, &mut events).await?;
+        let visited = self.visit_stream(mode, partition, stream_id, range, &mut events).await?;
         Ok(EventBatch { events, has_more: visited.has_more })
     }
 
-    /// A linearizable [`Database::read_partition`](sierradb::Database::read_partition).
-    ///
-    /// # Errors
-    /// Fails with a [`ReadError`] if no replica can serve the read.
-    pub async fn read_partition(
-        &self,
-        partition: PartitionId,
-        range: ReadRange,
-    ) -> Result<EventBatch, ReadError> {
-        let mut events = Vec::new();
-        let visited = self.visit_partition(partition, range, &mut events).await?;
-        Ok(EventBatch { events, has_more: visited.has_more })
-    }
-
-    /// A linearizable [`Database::visit_stream`](sierradb::Database::visit_stream).
-    ///
-    /// # Errors
-    /// Fails with a [`ReadError`] if no replica can serve the read.
-    pub async fn visit_stream(
-        &self,
+    pub(crate) async fn visit_stream(
+        self: &Arc<Self>,
+        mode: ReadMode,
         partition: PartitionId,
         stream_id: &StreamId,
         range: ReadRange,
         visitor: &mut dyn EventVisitor,
     ) -> Result<Visited, ReadError> {
-        let shared = &self.shared;
-        let here = match self.catch_up(partition).await {
-            Ok(()) => shared.database.visit_stream(partition, stream_id, range, visitor).await,
+        let here = match self.catch_up(mode, partition).await {
+            Ok(()) => self.cx.database.visit_stream(partition, stream_id, range, visitor).await,
             Err(error) => Err(error),
         };
         let Err(error) = here else { return here };
@@ -130,84 +140,71 @@ impl Node {
             stream_id: stream_id.to_bytes(),
             range: range.into(),
         };
-        Ok(shared.ask(partition, question, error).await?.show(visitor))
+        Ok(self.ask(partition, question, error).await?.show(visitor))
     }
 
-    /// A linearizable [`Database::visit_partition`](sierradb::Database::visit_partition).
-    ///
-    /// # Errors
-    /// Fails with a [`ReadError`] if no replica can serve the read.
-    pub async fn visit_partition(
-        &self,
+    pub(crate) async fn visit_partition(
+        self: &Arc<Self>,
+        mode: ReadMode,
         partition: PartitionId,
         range: ReadRange,
         visitor: &mut dyn EventVisitor,
     ) -> Result<Visited, ReadError> {
-        let shared = &self.shared;
-        let here = match self.catch_up(partition).await {
-            Ok(()) => shared.database.visit_partition(partition, range, visitor).await,
+        let here = match self.catch_up(mode, partition).await {
+            Ok(()) => self.cx.database.visit_partition(partition, range, visitor).await,
             Err(error) => Err(error),
         };
         let Err(error) = here else { return here };
         let question = Question::Partition { partition: partition.get(), range: range.into() };
-        Ok(shared.ask(partition, question, error).await?.show(visitor))
+        Ok(self.ask(partition, question, error).await?.show(visitor))
     }
 
-    /// A linearizable [`Database::stream_version`](sierradb::Database::stream_version).
-    ///
-    /// # Errors
-    /// Fails with a [`ReadError`] if no replica can serve the read.
-    pub async fn stream_version(
-        &self,
+    pub(crate) async fn stream_version(
+        self: &Arc<Self>,
+        mode: ReadMode,
         partition: PartitionId,
         stream_id: &StreamId,
     ) -> Result<Option<u64>, ReadError> {
-        let shared = &self.shared;
-        let here = match self.catch_up(partition).await {
-            Ok(()) => shared.database.stream_version(partition, stream_id).await,
+        let here = match self.catch_up(mode, partition).await {
+            Ok(()) => self.cx.database.stream_version(partition, stream_id).await,
             Err(error) => Err(error),
         };
         let Err(error) = here else { return here };
         let (number, stream_id) = (partition.get(), stream_id.to_bytes());
         let question = Question::Version { partition: number, stream_id };
-        shared.ask_position(partition, question, error).await
+        self.ask_position(partition, question, error).await
     }
 
-    /// A linearizable [`Database::partition_sequence`](sierradb::Database::partition_sequence).
-    ///
-    /// # Errors
-    /// Fails with a [`ReadError`] if no replica can serve the read.
-    pub async fn partition_sequence(
-        &self,
+    pub(crate) async fn partition_sequence(
+        self: &Arc<Self>,
+        mode: ReadMode,
         partition: PartitionId,
     ) -> Result<Option<u64>, ReadError> {
-        let shared = &self.shared;
-        let here = match self.catch_up(partition).await {
-            Ok(()) => shared.database.partition_sequence(partition),
+        let here = match self.catch_up(mode, partition).await {
+            Ok(()) => self.cx.database.partition_sequence(partition),
             Err(error) => Err(error),
         };
         let Err(error) = here else { return here };
         let question = Question::Sequence { partition: partition.get() };
-        shared.ask_position(partition, question, error).await
+        self.ask_position(partition, question, error).await
     }
 
     /// Looks up an event in the local replica of a bucket. If that read fails, asks another node that holds the bucket.
-    async fn event_in(
-        &self,
+    pub(crate) async fn event_in(
+        self: &Arc<Self>,
+        mode: ReadMode,
         bucket_id: u16,
         event_id: Uuid,
     ) -> Result<Option<EventRecord>, ReadError> {
-        let (shared, partition) = (&self.shared, PartitionId::new(bucket_id));
-        let here = shared.event_here(bucket_id, event_id, self.catch_up(partition)).await;
+        let partition = PartitionId::new(bucket_id);
+        let here = self.event_here(bucket_id, event_id, self.catch_up(mode, partition)).await;
         let Err(error) = here else { return here };
         let question = Question::EventIn { bucket_id, event_id };
-        let event = shared.ask(partition, question, error).await?.events.into_iter().next();
+        let event = self.ask(partition, question, error).await?.events.into_iter().next();
         // A node of an older release can answer with an event from another bucket.
-        Ok(event.inspect(|it| shared.record_remote_read(it.partition_id)))
+        Ok(event.inspect(|it| self.record_remote_read(it.partition_id)))
     }
-}
 
-impl Shared {
     /// Looks up an event in the local replica of a bucket, after `catch_up`.
     async fn event_here(
         &self,
@@ -217,7 +214,7 @@ impl Shared {
     ) -> Result<Option<EventRecord>, ReadError> {
         let handle = self.replicas.handle(bucket_id).ok_or(ReadError::NoLeader { bucket_id })?;
         catch_up.await?;
-        match self.database.read_event_in(bucket_id, event_id).await? {
+        match self.cx.database.read_event_in(bucket_id, event_id).await? {
             None if handle.retired.is_cancelled() => Err(ReadError::NoLeader { bucket_id }),
             found => Ok(found),
         }
@@ -226,15 +223,17 @@ impl Shared {
     /// Translates a read request into a form that the release of `node` understands. Returns `None` if that release is
     /// unknown because the node's greeting has not arrived.
     fn worded_for(&self, node: NodeId, question: &Question) -> Option<Question> {
-        let is_outdated = || self.peers().get(&node).is_some_and(|peer| peer.is_outdated);
+        let is_outdated = || self.peers.views().get(&node).is_some_and(|peer| peer.is_outdated);
         Some(match *question {
-            Question::LikelyEvent { bucket_id, event_id } if self.protocol_of(node) < 2 => {
+            Question::LikelyEvent { bucket_id, event_id } if self.peers.protocol_of(node) < 2 => {
                 self.worded_for(node, &Question::EventIn { bucket_id, event_id })?
             }
-            Question::Search { partition, range, .. } if !self.knows_filters(node)? => {
+            Question::Search { partition, range, .. } if !self.peers.knows_filters(node)? => {
                 Question::Partition { partition, range: filtered::unfiltered(range) }
             }
-            Question::SearchWithTrimmed { partition, range, .. } if self.protocol_of(node) < 3 => {
+            Question::SearchWithTrimmed { partition, range, .. }
+                if self.peers.protocol_of(node) < 3 =>
+            {
                 let range = filtered::unfiltered(range);
                 self.worded_for(node, &Question::WithTrimmed { partition, stream_id: None, range })?
             }
@@ -245,11 +244,11 @@ impl Shared {
             }
             // Send an older release the equivalent request without trimmed events. No event is missed, because trimming
             // cannot be enabled while a node runs such a release.
-            Question::Places { bucket_id, event_id } if !self.knows_filters(node)? => {
+            Question::Places { bucket_id, event_id } if !self.peers.knows_filters(node)? => {
                 Question::EventIn { bucket_id, event_id }
             }
             Question::WithTrimmed { partition, ref stream_id, range }
-                if is_outdated() || !self.knows_filters(node)? =>
+                if is_outdated() || !self.peers.knows_filters(node)? =>
             {
                 match stream_id.clone() {
                     Some(stream_id) => Question::Stream { partition, stream_id, range },
@@ -272,16 +271,16 @@ impl Shared {
         partition: PartitionId,
         may_leave: bool,
     ) -> Result<(), ReadError> {
-        let bucket_id = partition.get() % self.database.bucket_count();
+        let bucket_id = partition.get() % self.cx.database.bucket_count();
         let refused = ReadError::NoLeader { bucket_id };
         let Some(handle) = self.replicas.active(bucket_id) else {
             return Err(refused);
         };
-        if mutant!(self.io, read_without_question) {
+        if mutant!(self.cx.io, read_without_question) {
             return Ok(());
         }
-        let asked = self.io.clock().now();
-        match self.io.timeout(self.append_timeout, handle.visible(may_leave)).await {
+        let asked = self.cx.io.clock().now();
+        match self.cx.io.timeout(self.cx.append_timeout, handle.visible(may_leave)).await {
             Some(true) => {
                 handle.freshness.confirm(asked);
                 Ok(())
@@ -298,9 +297,9 @@ impl Shared {
         partition: PartitionId,
         question: Question,
     ) -> Option<ReadReply> {
-        let bucket_id = partition.get() % self.database.bucket_count();
-        self.io.mark(site!("read.elsewhere"));
-        let (began, mut turn) = (self.io.clock().now(), None);
+        let bucket_id = partition.get() % self.cx.database.bucket_count();
+        self.cx.io.mark(site!("read.elsewhere"));
+        let (began, mut turn) = (self.cx.io.clock().now(), None);
         let (mut unable, mut failed) = (Vec::new(), None);
         loop {
             // Look up the voters on every pass, since the bucket's replicas may move. Ask the leader first: it is
@@ -318,7 +317,8 @@ impl Shared {
                     Some(ReadReply::NotNow) | None => open.push(node),
                     Some(found) => {
                         if found.content_bytes() > SMALL_REPLY_BYTES {
-                            self.read_permits.record_large_reply(bucket_id, self.io.clock().now());
+                            self.read_permits
+                                .record_large_reply(bucket_id, self.cx.io.clock().now());
                         }
                         self.record_remote_read(partition);
                         return Some(found);
@@ -332,7 +332,7 @@ impl Shared {
             if turn.is_none() && self.read_permits.last_large_reply(bucket_id) > Some(began) {
                 turn = Some(Box::pin(self.wait_to_retry(bucket_id, began)).await?);
             }
-            self.io.sleep(LEADER_WAIT / 10).await;
+            self.cx.io.sleep(LEADER_WAIT / 10).await;
         }
     }
 
@@ -343,12 +343,12 @@ impl Shared {
         bucket_id: u16,
         question: Question,
     ) -> Option<ReadReply> {
-        let (shared, (mut sender, reply)) = (Arc::clone(self), oneshot::channel());
-        self.mind("ask", node.0.into(), async move {
+        let (this, (mut sender, reply)) = (Arc::clone(self), oneshot::channel());
+        self.cx.mind("ask", node.0.into(), async move {
             tokio::select! {
                 biased; // a cancelled read should not be sent
                 () = sender.closed() => {}
-                reply = shared.read_on(node, bucket_id, &question) => drop(sender.send(reply)),
+                reply = this.read_on(node, bucket_id, &question) => drop(sender.send(reply)),
             }
         });
         reply.await.ok()?
@@ -360,11 +360,13 @@ impl Shared {
         bucket_id: u16,
         question: &Question,
     ) -> Option<ReadReply> {
-        let has_leader = self.replicas.reachable_leader(bucket_id, |it| self.is_up(it)).is_some();
+        let has_leader =
+            self.replicas.reachable_leader(bucket_id, |it| self.peers.is_up(it)).is_some();
         let permits = self.read_permits.acquire(node, bucket_id, has_leader);
-        let _permits = self.io.timeout(CALL_TIMEOUT, permits).await??;
-        let asked = self.calls.ask(node, Content::Read(self.worded_for(node, question)?)).ok()?;
-        match self.io.timeout(CALL_TIMEOUT, asked).await?.ok()? {
+        let _permits = self.cx.io.timeout(CALL_TIMEOUT, permits).await??;
+        let asked =
+            self.peers.calls.ask(node, Content::Read(self.worded_for(node, question)?)).ok()?;
+        match self.cx.io.timeout(CALL_TIMEOUT, asked).await?.ok()? {
             Content::Found(reply) => Some(reply),
             _ => None,
         }
@@ -402,8 +404,8 @@ impl Shared {
     pub(super) async fn find(&self, question: Question) -> Result<ReadReply, ReadError> {
         let with_trimmed =
             matches!(question, Question::WithTrimmed { .. } | Question::SearchWithTrimmed { .. })
-                .then(|| self.database.with_trimmed());
-        let database = with_trimmed.as_ref().unwrap_or(&self.database);
+                .then(|| self.cx.database.with_trimmed());
+        let database = with_trimmed.as_ref().unwrap_or(&self.cx.database);
         let stream = |id: bytes::Bytes| {
             StreamId::from_bytes(id).map_err(|error| ReadError::Damaged {
                 bucket_id: 0,
@@ -437,14 +439,16 @@ impl Shared {
                 self.catch_up_for_another(partition).await?;
                 let stream = stream(stream_id)?;
                 let read = |range| database.read_stream(partition, &stream, range);
-                pieces::read(&self.io, range.into(), |it| it.stream_version, read).await?.into()
+                pieces::read(&self.cx.io, range.into(), |it| it.stream_version, read).await?.into()
             }
             Question::Partition { partition, range }
             | Question::WithTrimmed { partition, stream_id: None, range } => {
                 let partition = PartitionId::new(partition);
                 self.catch_up_for_another(partition).await?;
                 let read = |range| database.read_partition(partition, range);
-                pieces::read(&self.io, range.into(), |it| it.partition_sequence, read).await?.into()
+                pieces::read(&self.cx.io, range.into(), |it| it.partition_sequence, read)
+                    .await?
+                    .into()
             }
             Question::Timed { partition, range } => {
                 let partition = PartitionId::new(partition);
@@ -470,6 +474,37 @@ impl Shared {
             }
         })
     }
+
+    /// Handles a read that another node has forwarded.
+    pub(crate) fn serve_read(self: &Arc<Self>, id: CallId, question: Question) {
+        let this = Arc::clone(self);
+        let body = async move {
+            let found = match (&question, this.cx.database.bucket_count()) {
+                // The event may be in any partition, so all local replicas must catch up.
+                (Question::Event { .. }, count) => {
+                    let mut caught_up = Ok(());
+                    for bucket_id in (0..count).filter(|id| this.replicas.handle(*id).is_some()) {
+                        caught_up = caught_up
+                            .and(this.catch_up_for_another(PartitionId::new(bucket_id)).await);
+                    }
+                    match caught_up {
+                        Ok(()) => this.find_within_budget(id.peer, question).await,
+                        Err(error) => Err(error),
+                    }
+                }
+                _ => this.find_within_budget(id.peer, question).await,
+            };
+            let (found, slot) = found.unwrap_or_else(|error| match error {
+                // `NoSuchPartition` means that the bucket has just moved off this node.
+                ReadError::NoLeader { .. } | ReadError::NoSuchPartition { .. } => {
+                    (ReadReply::NotNow, None)
+                }
+                other => (ReadReply::Failed(other.to_string()), None),
+            });
+            this.peers.calls.answer_holding(id, Content::Found(found), slot);
+        };
+        self.cx.serve("asked", id.peer, body);
+    }
 }
 
 /// Returns the error for a read that failed on all nodes. `cause` comes from the last node that was asked.
@@ -480,36 +515,4 @@ pub(super) fn nowhere(error: ReadError, cause: String) -> ReadError {
         }
         other => other,
     }
-}
-
-/// Handles a read that another node has forwarded.
-pub(crate) fn answer(shared: &Arc<Shared>, id: CallId, question: Question) {
-    let node = Arc::clone(shared);
-    let body = async move {
-        let shared = &node;
-        let found = match (&question, shared.database.bucket_count()) {
-            // The event may be in any partition, so all local replicas must catch up.
-            (Question::Event { .. }, count) => {
-                let mut caught_up = Ok(());
-                for bucket_id in (0..count).filter(|id| shared.replicas.handle(*id).is_some()) {
-                    caught_up = caught_up
-                        .and(shared.catch_up_for_another(PartitionId::new(bucket_id)).await);
-                }
-                match caught_up {
-                    Ok(()) => shared.find_within_budget(id.peer, question).await,
-                    Err(error) => Err(error),
-                }
-            }
-            _ => shared.find_within_budget(id.peer, question).await,
-        };
-        let (found, slot) = found.unwrap_or_else(|error| match error {
-            // `NoSuchPartition` means that the bucket has just moved off this node.
-            ReadError::NoLeader { .. } | ReadError::NoSuchPartition { .. } => {
-                (ReadReply::NotNow, None)
-            }
-            other => (ReadReply::Failed(other.to_string()), None),
-        });
-        shared.calls.answer_holding(id, Content::Found(found), slot);
-    };
-    shared.serve("asked", id.peer, body);
 }

@@ -2,58 +2,33 @@
 //!
 //! An older release cannot search. It is asked for all events instead, and this node filters them.
 
+use std::sync::Arc;
+
 use sierradb::{
     Database, Direction, EventBatch, EventRef, EventVisitor, Matches, PartitionId, ReadError,
     ReadRange, Search,
 };
 use sierradb_io::site;
 
-use super::ask::nowhere;
+use super::ask::{ReadRouter, nowhere};
+use super::local::ReadMode;
 use crate::base::knobs::{UNFILTERED_BYTES, UNFILTERED_EVENTS};
 use crate::base::limits::{READ_WITHIN, SLOW_SEARCH_EVENTS};
 use crate::message::filter::WireSearch;
 use crate::message::read::{Question, Range, ReadReply};
-use crate::node::handle::{Node, Shared};
 
-impl Node {
-    /// A linearizable [`Database::search`](sierradb::Database::search). `Matches::append_times_ns` holds zeros if the
-    /// answering node is too old to send them. That cannot happen once the database has the feature flag `order`.
-    ///
-    /// # Errors
-    /// Fails with a [`ReadError`] if no replica can serve the read.
-    pub async fn search(
-        &self,
-        partition: PartitionId,
-        search: &Search,
-        range: ReadRange,
-    ) -> Result<Matches, ReadError> {
-        self.search_any(partition, search, range, false).await
-    }
-
-    /// Like [`Self::search`], but includes trimmed events.
-    ///
-    /// # Errors
-    /// Fails like [`Self::search`].
-    pub async fn search_with_trimmed(
-        &self,
-        partition: PartitionId,
-        search: &Search,
-        range: ReadRange,
-    ) -> Result<Matches, ReadError> {
-        self.search_any(partition, search, range, true).await
-    }
-
-    async fn search_any(
-        &self,
+impl ReadRouter {
+    pub(crate) async fn search_any(
+        self: &Arc<Self>,
+        mode: ReadMode,
         partition: PartitionId,
         search: &Search,
         range: ReadRange,
         shows_trimmed: bool,
     ) -> Result<Matches, ReadError> {
-        let shared = &self.shared;
-        let with_trimmed = shows_trimmed.then(|| shared.database.with_trimmed());
-        let database = with_trimmed.as_ref().unwrap_or(&shared.database);
-        let here = match self.catch_up(partition).await {
+        let with_trimmed = shows_trimmed.then(|| self.cx.database.with_trimmed());
+        let database = with_trimmed.as_ref().unwrap_or(&self.cx.database);
+        let here = match self.catch_up(mode, partition).await {
             Ok(()) => database.search(partition, search, range).await,
             Err(error) => Err(error),
         };
@@ -65,7 +40,7 @@ impl Node {
                 false => Question::Search { partition, search, range },
             }
         };
-        match shared.ask_others(partition, question).await {
+        match self.ask_others(partition, question).await {
             Some(ReadReply::Matches(matches)) => Ok(matches.into()),
             Some(ReadReply::CountedMatches { matches, scanned_bytes }) => {
                 let mut matches = Matches::from(matches);
@@ -73,7 +48,7 @@ impl Node {
                 Ok(matches)
             }
             Some(ReadReply::Events { events, has_more }) => {
-                shared.io.mark(site!("search.filtered_here"));
+                self.cx.io.mark(site!("search.filtered_here"));
                 let events = events.into_iter().map(Into::into).collect();
                 Ok(filter(&EventBatch { events, has_more }, search, range))
             }
@@ -81,9 +56,7 @@ impl Node {
             Some(_) | None => Err(error),
         }
     }
-}
 
-impl Shared {
     /// Runs a search on behalf of another node. If the disk is too slow to finish before the caller's timeout, searches
     /// only the start of the range.
     pub(super) async fn search_for_another(
@@ -99,10 +72,10 @@ impl Shared {
         };
         self.caught_up(partition, false).await?;
         let whole = database.search(partition, &search, range);
-        let matches = match self.io.timeout(READ_WITHIN, whole).await {
+        let matches = match self.cx.io.timeout(READ_WITHIN, whole).await {
             Some(matches) => matches?,
             None => {
-                self.io.mark(site!("search.cut_by_time"));
+                self.cx.io.mark(site!("search.cut_by_time"));
                 let end = range.end.min(range.start.saturating_add(SLOW_SEARCH_EVENTS - 1));
                 let start = ReadRange { end, ..range };
                 let mut matches = database.search(partition, &search, start).await?;

@@ -11,8 +11,8 @@ use sierradb::{ReadError, ReadRange};
 use sierradb_io::{Mono, NodeId};
 use tokio::sync::OwnedSemaphorePermit;
 
+use super::ask::ReadRouter;
 use crate::message::read::{Question, ReadReply};
-use crate::node::handle::Shared;
 
 /// A reply with more bytes of events needs a slot.
 pub(crate) const SMALL_REPLY_BYTES: usize = 1 << 20;
@@ -26,14 +26,14 @@ const SLOT_WAIT: Duration = Duration::from_millis(750);
 /// How many further timeouts a forwarded read waits while large replies to other reads of its bucket keep arriving.
 const BUSY_TIMEOUTS: u32 = 7;
 
-impl Shared {
+impl ReadRouter {
     /// Returns how much longer a forwarded read may be retried. A bucket that keeps sending large replies is busy rather
     /// than unavailable, so each of them restarts the timeout.
     pub(super) fn time_left(&self, bucket_id: u16, began: Mono) -> Option<Duration> {
         let progress = self.read_permits.last_large_reply(bucket_id).unwrap_or(began);
-        let deadline = progress.clamp(began, began + BUSY_TIMEOUTS * self.append_timeout)
-            + self.append_timeout;
-        let now = self.io.clock().now();
+        let deadline = progress.clamp(began, began + BUSY_TIMEOUTS * self.cx.append_timeout)
+            + self.cx.append_timeout;
+        let now = self.cx.io.clock().now();
         (now < deadline).then(|| deadline.since(now))
     }
 
@@ -44,9 +44,10 @@ impl Shared {
         began: Mono,
     ) -> Option<OwnedSemaphorePermit> {
         let mut turn =
-            std::pin::pin!(self.read_permits.retries(self.id(), bucket_id).acquire_owned());
+            std::pin::pin!(self.read_permits.retries(self.cx.id, bucket_id).acquire_owned());
         loop {
-            if let Some(turn) = self.io.timeout(self.time_left(bucket_id, began)?, &mut turn).await
+            if let Some(turn) =
+                self.cx.io.timeout(self.time_left(bucket_id, began)?, &mut turn).await
             {
                 return turn.ok();
             }
@@ -59,10 +60,10 @@ impl Shared {
         peer: NodeId,
         question: Question,
     ) -> Result<(ReadReply, Option<OwnedSemaphorePermit>), ReadError> {
-        let began = self.io.clock().now();
+        let began = self.cx.io.clock().now();
         let (small, wanted_events) = with_small_limit(question.clone());
         let reply = self.find(small).await?;
-        let left = SLOT_WAIT.saturating_sub(self.io.clock().now().since(began));
+        let left = SLOT_WAIT.saturating_sub(self.cx.io.clock().now().since(began));
         // With a slow disk, the peer gets a partial result in any case.
         let is_cut = !left.is_zero()
             && matches!(&reply, ReadReply::Events { events, has_more: true } if events.len() < wanted_events);
@@ -74,7 +75,7 @@ impl Shared {
             return Ok((reply, Some(slot)));
         }
         drop(reply);
-        match self.io.timeout(left, slots.acquire_owned()).await {
+        match self.cx.io.timeout(left, slots.acquire_owned()).await {
             Some(Ok(slot)) => Ok((self.find(question).await?, Some(slot))),
             Some(Err(_)) | None => Ok((ReadReply::NotNow, None)),
         }

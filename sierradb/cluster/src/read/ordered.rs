@@ -13,64 +13,49 @@ use futures_util::future::try_join_all;
 use sierradb::{ClosedBucket, Horizon, PartitionId, ReadError, ReadRange, TimedEvent};
 use sierradb_io::{NodeId, site};
 
-use super::ask::nowhere;
-use crate::base::limits::{CALL_TIMEOUT, LEADER_WAIT};
+use super::ask::{ReadRouter, nowhere};
+use crate::base::limits::LEADER_WAIT;
 use crate::message::read::{Question, ReadReply};
 use crate::message::rpc::Content;
-use crate::node::handle::{Node, Shared};
-use crate::peers::calls::CallId;
 
-impl Node {
-    /// Returns the upper bound for an ordered read: the append time of the newest committed event, after every bucket
-    /// has guaranteed to commit no further event at or before that time. The feature `order` must be
-    /// [enabled](Self::enable).
-    ///
-    /// # Errors
-    /// Fails with [`ReadError::NoLeader`] if no leader of some bucket gives that guarantee within the append timeout.
-    pub async fn horizon(&self) -> Result<Horizon, ReadError> {
-        let shared = &self.shared;
+impl ReadRouter {
+    pub(crate) async fn horizon(&self) -> Result<Horizon, ReadError> {
         let close_all = |time_ns| {
-            let buckets = 0..shared.database.bucket_count();
-            try_join_all(buckets.map(move |bucket_id| shared.close(bucket_id, time_ns)))
+            let buckets = 0..self.cx.database.bucket_count();
+            try_join_all(buckets.map(move |bucket_id| self.close(bucket_id, time_ns)))
         };
         let known_ns =
-            shared.database.newest_event_ns().max(shared.remote_event_ns.load(Ordering::Relaxed));
+            self.cx.database.newest_event_ns().max(self.remote_event_ns.load(Ordering::Relaxed));
         let buckets = close_all(known_ns).await?;
         let newest_ns = buckets.iter().map(|bucket| bucket.newest_ns).max().unwrap_or(0);
         if newest_ns <= known_ns {
             return Ok(Horizon::new(known_ns, &buckets));
         }
-        shared.remote_event_ns.fetch_max(newest_ns, Ordering::Relaxed);
-        shared.io.mark(site!("order.second_round"));
+        self.remote_event_ns.fetch_max(newest_ns, Ordering::Relaxed);
+        self.cx.io.mark(site!("order.second_round"));
         Ok(Horizon::new(newest_ns, &close_all(newest_ns).await?))
     }
 
-    /// Reads events with their append times like [`Database::read_timed`](sierradb::Database::read_timed), from another
-    /// node if necessary. `range` must begin with a committed event.
-    ///
-    /// # Errors
-    /// Fails with a [`ReadError`] if no replica can serve the read.
-    pub async fn read_timed(
-        &self,
+    pub(crate) async fn read_timed(
+        self: &Arc<Self>,
         partition: PartitionId,
         range: ReadRange,
     ) -> Result<Vec<TimedEvent>, ReadError> {
-        let shared = &self.shared;
         // Visible events are committed, so a local result needs no quorum.
         if self.has_known_removals(partition)
-            && let Ok(events) = shared.database.read_timed(partition, range).await
+            && let Ok(events) = self.cx.database.read_timed(partition, range).await
             && !events.is_empty()
-            && shared.may_serve_locally(partition).await
+            && self.repairs.may_serve_locally(partition).await
         {
             return Ok(events);
         }
-        let here = match shared.caught_up(partition, true).await {
-            Ok(()) => shared.database.read_timed(partition, range).await,
+        let here = match self.caught_up(partition, true).await {
+            Ok(()) => self.cx.database.read_timed(partition, range).await,
             Err(error) => Err(error),
         };
         let Err(error) = here else { return here };
         let question = Question::Timed { partition: partition.get(), range: range.into() };
-        match shared.ask_others(partition, question).await {
+        match self.ask_others(partition, question).await {
             Some(ReadReply::Timed(events)) => {
                 Ok(events.into_iter().map(|(time_ns, event)| (time_ns, event.into())).collect())
             }
@@ -78,60 +63,46 @@ impl Node {
             Some(_) | None => Err(error),
         }
     }
-}
 
-impl Shared {
     /// Asks the leader of a bucket to commit no further event with an append time at or before `time_ns`. Retries
     /// across leader changes.
     async fn close(&self, bucket_id: u16, time_ns: u64) -> Result<ClosedBucket, ReadError> {
         let attempts = async {
             loop {
-                let closed = match self.who_plans(bucket_id) {
-                    Some((node, _)) if node == self.id() => {
+                let closed = match self.leaders.who_plans(bucket_id) {
+                    Some((node, _)) if node == self.cx.id => {
                         self.close_here(bucket_id, time_ns).await
                     }
                     Some((node, term)) => tokio::select! {
                         biased; // prefer a reply that has already arrived
                         closed = self.close_on(node, bucket_id, time_ns) => closed,
-                        () = self.led_anew(bucket_id, term) => None,
+                        () = self.leaders.led_anew(bucket_id, term) => None,
                     },
                     None => None,
                 };
                 if let Some(closed) = closed {
                     return closed;
                 }
-                self.io.sleep(LEADER_WAIT / 10).await;
-                self.leader_for_sure(bucket_id).await;
+                self.cx.io.sleep(LEADER_WAIT / 10).await;
+                self.leaders.leader_for_sure(bucket_id).await;
             }
         };
-        let closed = self.io.timeout(self.append_timeout, attempts).await;
+        let closed = self.cx.io.timeout(self.cx.append_timeout, attempts).await;
         closed.ok_or(ReadError::NoLeader { bucket_id })
     }
 
     async fn close_on(&self, node: NodeId, bucket_id: u16, time_ns: u64) -> Option<ClosedBucket> {
-        let asked = self.calls.ask(node, Content::Close { bucket_id, time_ns }).ok()?;
-        let Content::Closed(closed) = self.io.timeout(CALL_TIMEOUT, asked).await?.ok()? else {
-            return None;
-        };
-        let (newest_ns, ends) = closed?;
-        let partitions = self.database.partition_count() / self.database.bucket_count();
+        let reply = self.peers.calls.call(node, Content::Close { bucket_id, time_ns }).await?;
+        let Content::Closed(Some((newest_ns, ends))) = reply else { return None };
+        let partitions = self.cx.database.partition_count() / self.cx.database.bucket_count();
         (ends.len() == usize::from(partitions)).then_some(ClosedBucket { newest_ns, ends })
     }
 
-    async fn close_here(&self, bucket_id: u16, time_ns: u64) -> Option<ClosedBucket> {
+    pub(crate) async fn close_here(&self, bucket_id: u16, time_ns: u64) -> Option<ClosedBucket> {
         let handle = self.replicas.active(bucket_id)?;
         let term = handle.status().planning?;
-        let closed = self.database.close_time(bucket_id, time_ns, Some(term)).await.ok()?;
+        let closed = self.cx.database.close_time(bucket_id, time_ns, Some(term)).await.ok()?;
         // Confirm the leadership with a quorum, because a deposed leader may not know the newest events.
         (handle.committed().await && handle.status().planning == Some(term)).then_some(closed)
     }
-}
-
-/// Handles another node's `Close` request.
-pub(crate) fn answer(shared: &Arc<Shared>, id: CallId, bucket_id: u16, time_ns: u64) {
-    let node = Arc::clone(shared);
-    shared.serve("close", id.peer, async move {
-        let closed = node.close_here(bucket_id, time_ns).await.map(|it| (it.newest_ns, it.ends));
-        node.calls.answer(id, Content::Closed(closed));
-    });
 }

@@ -1,13 +1,14 @@
 //! Limits the reads in flight to each peer, and the large replies to its reads.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use sierradb_io::{Mono, NodeId};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::large::LARGE_REPLIES_PER_PEER;
 use crate::base::knobs::{OPEN_READS_PER_BUCKET, OPEN_READS_PER_PEER};
+use crate::base::mutex::lock;
 
 /// The reads that share a limit. Each read counts for its bucket and for one of the next two.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -45,11 +46,11 @@ impl ReadPermits {
     }
 
     pub(super) fn record_large_reply(&self, bucket_id: u16, now: Mono) {
-        self.last_large.lock().unwrap_or_else(PoisonError::into_inner).insert(bucket_id, now);
+        lock(&self.last_large).insert(bucket_id, now);
     }
 
     pub(super) fn last_large_reply(&self, bucket_id: u16) -> Option<Mono> {
-        self.last_large.lock().unwrap_or_else(PoisonError::into_inner).get(&bucket_id).copied()
+        lock(&self.last_large).get(&bucket_id).copied()
     }
 
     /// Returns the slots for large replies to `peer`.
@@ -71,7 +72,7 @@ impl ReadPermits {
             Pool::WithLeader => OPEN_READS_PER_PEER.get(),
             Pool::Bucket(_) | Pool::WithoutLeader => OPEN_READS_PER_BUCKET.get(),
         };
-        let mut pools = self.pools.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut pools = lock(&self.pools);
         Arc::clone(pools.entry((peer, pool)).or_insert_with(|| Arc::new(Semaphore::new(limit))))
     }
 }

@@ -3,37 +3,35 @@
 //! A node answers [`Question::Places`] with a stub for every such event, also for trimmed ones. A stub has only the
 //! partition, the sequence and the stream. An older release is asked [`Question::EventIn`], and finds at most one event.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use futures_util::future::try_join_all;
 use sierradb::{EventBatch, EventPlace, EventRecord, PartitionId, ReadError};
 use uuid::Uuid;
 
+use super::ask::ReadRouter;
 use crate::message::read::Question;
-use crate::node::handle::{Node, Shared};
 
-impl Node {
-    /// A linearizable [`Database::locate_events`](sierradb::Database::locate_events).
-    ///
-    /// # Errors
-    /// Fails with a [`ReadError`] if a bucket cannot be read on any node.
-    pub async fn locate_events(&self, event_id: Uuid) -> Result<Vec<EventPlace>, ReadError> {
-        let shared = &self.shared;
+impl ReadRouter {
+    pub(crate) async fn locate_events(
+        self: &Arc<Self>,
+        event_id: Uuid,
+    ) -> Result<Vec<EventPlace>, ReadError> {
         let in_bucket = |bucket_id| async move {
-            let here = shared.locate_here(bucket_id, event_id, true).await;
+            let here = self.locate_here(bucket_id, event_id, true).await;
             let Err(error) = here else { return here };
             let question = Question::Places { bucket_id, event_id };
-            let batch = shared.ask(PartitionId::new(bucket_id), question, error).await?;
+            let batch = self.ask(PartitionId::new(bucket_id), question, error).await?;
             Ok(batch.events.into_iter().map(place_of).collect())
         };
-        let found = try_join_all((0..shared.database.bucket_count()).map(in_bucket)).await?;
+        let found = try_join_all((0..self.cx.database.bucket_count()).map(in_bucket)).await?;
         let mut places: Vec<EventPlace> = found.into_iter().flatten().collect();
         places.sort_by_key(|place| place.partition_id);
         places.dedup();
         Ok(places)
     }
-}
 
-impl Shared {
     /// Returns the positions of the events with this id in all local buckets. Only `bucket_id` is caught up first, so
     /// events in other buckets may be missing.
     async fn locate_here(
@@ -44,7 +42,7 @@ impl Shared {
     ) -> Result<Vec<EventPlace>, ReadError> {
         let handle = self.replicas.handle(bucket_id).ok_or(ReadError::NoLeader { bucket_id })?;
         self.caught_up(PartitionId::new(bucket_id), may_leave).await?;
-        let places = self.database.locate_events(event_id).await?;
+        let places = self.cx.database.locate_events(event_id).await?;
         if handle.retired.is_cancelled() {
             return Err(ReadError::NoLeader { bucket_id });
         }

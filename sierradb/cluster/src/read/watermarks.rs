@@ -10,10 +10,11 @@ use sierradb::PartitionId;
 use sierradb_io::{NodeId, mutant, site};
 use tokio::sync::Notify;
 
+use super::ask::ReadRouter;
 use super::demand::{Demand, DemandGuard};
-use crate::base::limits::{CALL_TIMEOUT, LEADER_WAIT, WATCH_TIMEOUT};
+use crate::base::context::NodeContext;
+use crate::base::limits::{LEADER_WAIT, WATCH_TIMEOUT};
 use crate::message::rpc::Content;
-use crate::node::handle::{Node, Shared};
 use crate::peers::calls::CallId;
 use crate::replication::handle::{ReplicaHandle, Status};
 
@@ -57,29 +58,26 @@ impl BucketWatch<'_> {
     }
 }
 
-impl Node {
-    /// Makes the local database learn of new events in `partitions`, even if other nodes hold them.
-    pub fn watch(&self, partitions: impl Iterator<Item = PartitionId>) -> BucketWatch<'_> {
-        let Shared { io, database, watched, .. } = &*self.shared;
+impl ReadRouter {
+    pub(crate) fn watch(&self, partitions: impl Iterator<Item = PartitionId>) -> BucketWatch<'_> {
+        let NodeContext { io, database, .. } = &*self.cx;
         let mut buckets: BTreeSet<u16> =
             partitions.map(|it| it.get() % database.bucket_count()).collect();
         if buckets.len() > 1 && mutant!(io, last_bucket_unwatched) {
             buckets.pop_last();
         }
-        let buckets = buckets.into_iter().filter_map(|it| watched.get(usize::from(it)));
+        let buckets = buckets.into_iter().filter_map(|it| self.watched.get(usize::from(it)));
         BucketWatch(buckets.map(|it| (it, it.demand.add())).collect())
     }
-}
 
-impl Shared {
     /// Returns the partitions of a bucket, in ascending order.
     fn partitions(&self, bucket_id: u16) -> impl Iterator<Item = PartitionId> + use<> {
-        let (count, step) = (self.database.partition_count(), self.database.bucket_count());
+        let (count, step) = (self.cx.database.partition_count(), self.cx.database.bucket_count());
         (bucket_id..count).step_by(step.into()).map(PartitionId::new)
     }
 
     fn watermarks(&self, bucket_id: u16) -> Vec<u64> {
-        let feed = self.database.watch_all();
+        let feed = self.cx.database.watch_all();
         self.partitions(bucket_id).map(|partition| feed.watermark(partition)).collect()
     }
 
@@ -92,8 +90,8 @@ impl Shared {
                 watched.is_stale.store(true, Ordering::Release);
                 watched.demand.wait().await;
             }
-            let leader = self.replicas.reachable_leader(bucket_id, |node| self.is_up(node));
-            let leader = leader.map(|(node, _)| node).filter(|it| *it != self.id() && !has_failed);
+            let leader = self.replicas.reachable_leader(bucket_id, |node| self.peers.is_up(node));
+            let leader = leader.map(|(node, _)| node).filter(|it| *it != self.cx.id && !has_failed);
             let voters = self.replicas.others(bucket_id);
             let node = leader.or_else(|| voters.get(turn % voters.len().max(1)).copied());
             let term = self.replicas.leader(bucket_id).map_or(0, |(_, term)| term);
@@ -101,28 +99,30 @@ impl Shared {
             let marks = tokio::select! {
                 biased; // prefer a reply that has already arrived
                 marks = async { self.poll(node?, bucket_id, is_first).await } => marks,
-                () = self.led_anew(bucket_id, term) => continue,
+                () = self.leaders.led_anew(bucket_id, term) => continue,
             };
             has_failed = marks.is_none();
             for (partition, next_sequence) in
                 self.partitions(bucket_id).zip(marks.unwrap_or_default())
             {
-                self.database.note_watermark(partition, next_sequence);
+                self.cx.database.note_watermark(partition, next_sequence);
             }
             watched.mark_current();
             if has_failed {
-                self.io.sleep(if voters.is_empty() { LEADER_WAIT } else { LEADER_WAIT / 10 }).await;
+                self.cx
+                    .io
+                    .sleep(if voters.is_empty() { LEADER_WAIT } else { LEADER_WAIT / 10 })
+                    .await;
             }
         }
     }
 
     async fn poll(&self, node: NodeId, bucket_id: u16, is_first: bool) -> Option<Vec<u64>> {
-        let known = match is_first && self.protocol_of(node) >= IMMEDIATE_SINCE_PROTOCOL {
+        let known = match is_first && self.peers.protocol_of(node) >= IMMEDIATE_SINCE_PROTOCOL {
             true => Vec::new(),
             false => self.watermarks(bucket_id),
         };
-        let asked = self.calls.ask(node, Content::Watch { bucket_id, known }).ok()?;
-        match self.io.timeout(CALL_TIMEOUT, asked).await?.ok()? {
+        match self.peers.calls.call(node, Content::Watch { bucket_id, known }).await? {
             Content::Watermarks(marks) if !marks.is_empty() => Some(marks),
             _ => None,
         }
@@ -140,7 +140,7 @@ impl Shared {
             };
             handle.retired.run_until_cancelled(self.follow_while_behind(&handle, watched)).await;
             drop(handle);
-            if self.dismissed.is_cancelled() {
+            if self.cx.dismissed.is_cancelled() {
                 return self.follow(bucket_id, watched).await;
             }
         }
@@ -152,7 +152,7 @@ impl Shared {
             watched.mark_current();
             handle.until(|status| !keeps_up(status)).await;
             if handle.status().is_behind {
-                self.io.mark(site!("replica.behind"));
+                self.cx.io.mark(site!("replica.behind"));
             }
             tokio::select! {
                 biased; // stop polling as soon as the replica has caught up
@@ -161,26 +161,26 @@ impl Shared {
             }
         }
     }
-}
 
-/// Handles a `Watch` request. Replies once a watermark exceeds `known`, after `WATCH_TIMEOUT`, or at once if
-/// `known` is empty.
-pub(crate) fn answer(shared: &Arc<Shared>, id: CallId, bucket_id: u16, known: Vec<u64>) {
-    let node = Arc::clone(shared);
-    let body = async move {
-        let shared = &node;
-        let is_held = shared.replicas.active(bucket_id).is_some();
-        if !is_held || !shared.may_serve_locally(PartitionId::new(bucket_id)).await {
-            return shared.calls.answer(id, Content::Watermarks(Vec::new()));
-        }
-        let feed = shared.database.watch_all();
-        let is_above = || shared.watermarks(bucket_id).iter().zip(&known).any(|(now, it)| now > it);
-        let above = feed.until(|_| known.is_empty() || is_above());
-        if shared.io.timeout(WATCH_TIMEOUT, above).await.is_none() {
-            tracing::trace!(bucket_id, "no new events for a watching node");
-        }
-        let marks = shared.watermarks(bucket_id);
-        shared.calls.answer(id, Content::Watermarks(marks));
-    };
-    shared.mind("watched", id.peer.0.into(), body);
+    /// Handles a `Watch` request. Replies once a watermark exceeds `known`, after `WATCH_TIMEOUT`, or at once if
+    /// `known` is empty.
+    pub(crate) fn serve_watch(self: &Arc<Self>, id: CallId, bucket_id: u16, known: Vec<u64>) {
+        let this = Arc::clone(self);
+        let body = async move {
+            let is_held = this.replicas.active(bucket_id).is_some();
+            if !is_held || !this.repairs.may_serve_locally(PartitionId::new(bucket_id)).await {
+                return this.peers.calls.answer(id, Content::Watermarks(Vec::new()));
+            }
+            let feed = this.cx.database.watch_all();
+            let is_above =
+                || this.watermarks(bucket_id).iter().zip(&known).any(|(now, it)| now > it);
+            let above = feed.until(|_| known.is_empty() || is_above());
+            if this.cx.io.timeout(WATCH_TIMEOUT, above).await.is_none() {
+                tracing::trace!(bucket_id, "no new events for a watching node");
+            }
+            let marks = this.watermarks(bucket_id);
+            this.peers.calls.answer(id, Content::Watermarks(marks));
+        };
+        self.cx.mind("watched", id.peer.0.into(), body);
+    }
 }

@@ -3,51 +3,33 @@
 //! This uses a separate message, because earlier releases could not decode a new move stage in a
 //! [report](crate::message::report).
 
-use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
-use sierradb_io::Mono;
-
+use super::tasks::Repairs;
 use crate::base::ids::index_of;
 use crate::base::limits::{REPORT_AGAIN, REPORT_STALE};
+use crate::base::mutex::lock;
 use crate::message::report::Stage;
 use crate::message::rpc::{Content, RepairCall};
-use crate::node::handle::{Node, Shared};
 use crate::peers::calls::CallId;
 use crate::replication::handle::ReplicaHandle;
 
-/// The latest reason why each bucket cannot be copied, with the time when it was reported.
-#[derive(Default)]
-pub(crate) struct Blockages(Mutex<BTreeMap<u16, (Mono, String)>>);
-
-impl Blockages {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<u16, (Mono, String)>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-impl Node {
-    /// If corruption in the leader's log blocks a bucket's move, returns a message with the location of the corruption
-    /// and the remedy. `stage` is the current stage of the move.
-    pub fn blockage(&self, bucket_id: u16, stage: Stage) -> Option<String> {
-        let (at, reason) = self.shared.repairs.blockages.lock().get(&bucket_id).cloned()?;
-        let is_fresh = self.shared.io.clock().now().since(at) < REPORT_STALE;
+impl Repairs {
+    pub(crate) fn blockage(&self, bucket_id: u16, stage: Stage) -> Option<String> {
+        let (at, reason) = lock(&self.blockages).get(&bucket_id).cloned()?;
+        let is_fresh = self.cx.io.clock().now().since(at) < REPORT_STALE;
         (is_fresh && stage == Stage::Copying).then_some(reason)
     }
-}
 
-impl Shared {
-    pub(super) fn note_blockage(&self, bucket_id: u16, reason: Option<String>) {
-        let mut blockages = self.repairs.blockages.lock();
+    pub(crate) fn note_blockage(&self, bucket_id: u16, reason: Option<String>) {
+        let mut blockages = lock(&self.blockages);
         match reason {
-            Some(reason) => blockages.insert(bucket_id, (self.io.clock().now(), reason)),
+            Some(reason) => blockages.insert(bucket_id, (self.cx.io.clock().now(), reason)),
             None => blockages.remove(&bucket_id),
         };
     }
 
     /// Notifies all nodes whenever this leader cannot read entries that another replica needs. Never returns.
-    pub(crate) async fn announce_blockages(&self, handle: &ReplicaHandle) {
-        let (bucket_id, node) = (handle.log.bucket_id(), index_of(self.id()));
+    pub(super) async fn announce_blockages(&self, handle: &ReplicaHandle) {
+        let (bucket_id, node) = (handle.log.bucket_id(), index_of(self.cx.id));
         loop {
             handle.until(|status| status.is_blocked).await;
             let place = handle.unreadable().filter(|_| handle.status().is_blocked);
@@ -62,6 +44,7 @@ impl Shared {
                 place.map(|place| format!("node {node} cannot read its log: {place}. {remedy}")),
             );
             if self
+                .cx
                 .io
                 .timeout(REPORT_AGAIN, handle.until(|status| !status.is_blocked))
                 .await
@@ -73,10 +56,10 @@ impl Shared {
     }
 
     fn announce(&self, bucket_id: u16, reason: Option<String>) {
-        let peers: Vec<_> = self.greetings().keys().copied().collect();
-        for peer in peers.into_iter().filter(|peer| self.protocol_of(*peer) >= 1) {
+        let peers = self.peers.connected();
+        for peer in peers.into_iter().filter(|peer| self.peers.protocol_of(*peer) >= 1) {
             let call = RepairCall::Blocked { bucket_id, reason: reason.clone() };
-            self.calls.notify(CallId { peer, number: 0 }, Content::Repair(call));
+            self.peers.calls.notify(CallId { peer, number: 0 }, Content::Repair(call));
         }
         self.note_blockage(bucket_id, reason);
     }

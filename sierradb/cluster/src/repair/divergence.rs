@@ -9,7 +9,6 @@
 //!    lost, and adds a new one. Otherwise the dispute lasts until the replica has a leader with the same log.
 
 use std::ops::RangeInclusive;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 
 use futures_util::future::{join4, select_all};
@@ -18,6 +17,7 @@ use sierradb::replica::Fingerprint;
 use sierradb_io::{Io, Mono, NodeId, mutant, site};
 
 use super::compare::{Comparison, Fingerprints, Pair};
+use super::tasks::Repairs;
 use crate::base::ids::{index_of, node_of};
 use crate::base::knobs::COMPARED_ENTRIES;
 use crate::base::limits::{
@@ -25,8 +25,6 @@ use crate::base::limits::{
     UNVERIFIED_WAIT,
 };
 use crate::message::rpc::{Authority, Content, LogSample, RepairCall};
-use crate::node::handle::{Node, Shared};
-use crate::peers::calls::CallId;
 use crate::replica::Leadership;
 use crate::replication::handle::{ReplicaHandle, Status};
 use crate::replication::leader_check::{Checked, Verification};
@@ -60,24 +58,9 @@ impl Verified {
     }
 }
 
-impl Node {
-    /// Returns true if the local events of a partition may be served without asking the leader. Just after startup,
-    /// waits until the local log has been compared with the leader's log. The wait is limited, because the bucket may
-    /// have no quorum.
-    pub async fn may_serve_locally(&self, partition: PartitionId) -> bool {
-        self.shared.may_serve_locally(partition).await
-    }
-
-    /// Returns how many local replicas were moved aside since startup because their logs had diverged. A subscription
-    /// that began before this count increased may hold positions from the discarded log.
-    pub fn replicas_set_aside(&self) -> u64 {
-        self.shared.repairs.verified.set_aside.load(Ordering::Acquire)
-    }
-}
-
 /// The log of a bucket on another node.
 struct Remote<'a> {
-    shared: &'a Shared,
+    repairs: &'a Repairs,
     node: NodeId,
     bucket_id: u16,
     authority: Authority,
@@ -89,21 +72,26 @@ struct Remote<'a> {
 }
 
 impl<'a> Remote<'a> {
-    fn new(shared: &'a Shared, node: NodeId, bucket_id: u16, authority: Authority) -> Self {
+    fn new(repairs: &'a Repairs, node: NodeId, bucket_id: u16, authority: Authority) -> Self {
         let (last_index, is_gone) = (AtomicU64::new(u64::MAX), AtomicBool::new(false));
-        Self { shared, node, bucket_id, authority, last_index, is_gone }
+        Self { repairs, node, bucket_id, authority, last_index, is_gone }
     }
 
     async fn ask(&self, first: u64, count: usize) -> Option<LogSample> {
-        let Self { shared, node, bucket_id, authority, .. } = *self;
+        let Self { repairs, node, bucket_id, authority, .. } = *self;
         let count = u32::try_from(count).unwrap_or(u32::MAX);
         let mut pending = Vec::new();
         for wait in COMPARE_ANSWER_WAITS {
             let call = RepairCall::Sample { bucket_id, authority, first, count };
-            let answer = match shared.ask_repair(node, call) {
+            let answer = match repairs.ask_repair(node, call) {
                 Some(asked) => {
                     pending.push(asked);
-                    shared.io.timeout(wait, select_all(&mut pending)).await.map(|(it, ..)| it.ok())
+                    repairs
+                        .cx
+                        .io
+                        .timeout(wait, select_all(&mut pending))
+                        .await
+                        .map(|(it, ..)| it.ok())
                 }
                 None => Some(None),
             };
@@ -133,15 +121,19 @@ impl Fingerprints for Remote<'_> {
     }
 }
 
-impl Shared {
+impl Repairs {
+    pub(crate) fn replicas_set_aside(&self) -> u64 {
+        self.verified.set_aside.load(Ordering::Acquire)
+    }
+
     pub(crate) async fn may_serve_locally(&self, partition: PartitionId) -> bool {
-        let Verified { buckets, wait_until, .. } = &self.repairs.verified;
-        let bucket_id = partition.get() % self.database.bucket_count();
+        let Verified { buckets, wait_until, .. } = &self.verified;
+        let bucket_id = partition.get() % self.cx.database.bucket_count();
         let Some(bucket) = buckets.get(usize::from(bucket_id)) else { return false };
         loop {
             match bucket.load(Ordering::Acquire) {
-                PENDING if self.io.clock().now() < *wait_until => {
-                    self.io.sleep(LEADER_WAIT / 10).await;
+                PENDING if self.cx.io.clock().now() < *wait_until => {
+                    self.cx.io.sleep(LEADER_WAIT / 10).await;
                 }
                 value => return value != DISPUTED,
             }
@@ -149,7 +141,7 @@ impl Shared {
     }
 
     /// Checks a replica's log against its leader's log, and handles any divergence. Runs until the future is dropped.
-    pub(crate) async fn watch_for_divergence(&self, handle: &ReplicaHandle) {
+    pub(super) async fn watch_for_divergence(&self, handle: &ReplicaHandle) {
         join4(
             self.check_new_leaders(handle),
             self.check_scrubbed_segments(handle),
@@ -170,15 +162,15 @@ impl Shared {
                 () = handle.until(|status| status.unchecked != Some(leader)) => continue,
                 // Use a timeout, so that a stalled disk on either node cannot block the bucket. The logs are compared
                 // again during the scrub.
-                checked = self.io.timeout(COMPARE_TIMEOUT, compared) => checked,
+                checked = self.cx.io.timeout(COMPARE_TIMEOUT, compared) => checked,
             };
-            let checked = checked.filter(|_| !mutant!(self.io, divergence_ignored));
+            let checked = checked.filter(|_| !mutant!(self.cx.io, divergence_ignored));
             let checked = checked.unwrap_or(Checked::Passed);
             self.conclude(handle, leader, checked);
             // Wait until the replica has processed the result. Use a timeout, because the same leader may need another
             // check at once, so the status may never appear to change.
             let taken = handle.until(|status| status.unchecked != Some(leader));
-            self.io.timeout(LEADER_WAIT, taken).await;
+            self.cx.io.timeout(LEADER_WAIT, taken).await;
         }
     }
 
@@ -206,7 +198,7 @@ impl Shared {
                 Verification::Passed => PASSED,
                 Verification::Disputed { .. } => DISPUTED,
             };
-            self.repairs.verified.set(handle.log.bucket_id(), value);
+            self.verified.set(handle.log.bucket_id(), value);
         }
     }
 
@@ -214,7 +206,7 @@ impl Shared {
     fn conclude(&self, handle: &ReplicaHandle, leader: Leadership, checked: Checked) {
         if let Checked::Differs(index) = checked {
             let (bucket, node) = (handle.log.bucket_id(), index_of(node_of(leader.leader)));
-            self.io.mark(site!("replica.diverged"));
+            self.cx.io.mark(site!("replica.diverged"));
             tracing::error!(
                 "DIVERGED: the log of bucket {bucket} differs from that of its leader, node {node}, starting at entry {index}. \
                  One of the two data directories was used in a copy of this cluster. This node stops serving its replica, and \
@@ -237,11 +229,11 @@ impl Shared {
         if status.last_index < FIRST_INDEX {
             return Checked::Passed;
         }
-        if !self.greetings().contains_key(&node) {
-            self.greet(node);
+        if !self.peers.greetings().contains_key(&node) {
+            self.peers.greet(node);
             return Checked::LeaderGone;
         }
-        if self.protocol_of(node) == 0 {
+        if self.peers.protocol_of(node) == 0 {
             return Checked::Passed; // an earlier release cannot be asked
         }
         let bucket_id = handle.log.bucket_id();
@@ -281,9 +273,9 @@ impl Shared {
             handle.until(|status| disputed_range(status).is_some()).await;
             if self.is_outvoted(handle).await {
                 handle.is_diverged.store(true, Ordering::Release);
-                return self.gossip.came.notify_one(); // wakes the task that hosts replicas
+                return self.peers.gossip.came.notify_one(); // wakes the task that hosts replicas
             }
-            self.io.sleep(DISPUTE_AGAIN).await;
+            self.cx.io.sleep(DISPUTE_AGAIN).await;
         }
     }
 
@@ -300,7 +292,7 @@ impl Shared {
         // Compare with the other voters too. They may follow this leader only because their scrub has not yet reached
         // the differing entry.
         let voters = self.replicas.holders(bucket_id);
-        let mut agreeing = usize::from(voters.contains(&self.id()));
+        let mut agreeing = usize::from(voters.contains(&self.cx.id));
         for node in self.replicas.others(bucket_id) {
             let remote = Remote::new(self, node, bucket_id, Authority::Committed);
             let may_agree = match Pair(&handle.log, &remote).committed(index..=index).await {
@@ -320,8 +312,8 @@ impl Shared {
         let diverged = handles.filter(|handle| handle.is_diverged.load(Ordering::Acquire));
         for bucket in diverged.map(|handle| handle.log.bucket_id()).collect::<Vec<_>>() {
             self.replicas.retire(bucket);
-            let moved = self.database.set_replica_aside(bucket).await;
-            self.repairs.verified.set_aside.fetch_add(1, Ordering::AcqRel);
+            let moved = self.cx.database.set_replica_aside(bucket).await;
+            self.verified.set_aside.fetch_add(1, Ordering::AcqRel);
             match moved {
                 Ok(folder) => tracing::error!(
                     "DIVERGED: a majority has a different history of bucket {bucket}. This node has moved its own copy to {} \
@@ -338,15 +330,21 @@ impl Shared {
 
     /// Returns fingerprints of the local replica's log, or `None` if the replica does not have the role that
     /// `authority` requires.
-    async fn sample(
+    pub(crate) async fn sample(
         &self,
-        handle: &ReplicaHandle,
+        bucket_id: u16,
         authority: Authority,
         first: u64,
-        count: usize,
+        count: u32,
     ) -> Option<LogSample> {
+        let count = usize::try_from(count).unwrap_or(usize::MAX).min(COMPARED_ENTRIES.get());
+        let handle = self.replicas.handle(bucket_id)?;
         if authority == Authority::Majority {
-            self.io.timeout(CALL_TIMEOUT, handle.committed()).await.filter(|is_known| *is_known)?;
+            self.cx
+                .io
+                .timeout(CALL_TIMEOUT, handle.committed())
+                .await
+                .filter(|is_known| *is_known)?;
         }
         let status = || {
             let status = handle.status();
@@ -358,7 +356,7 @@ impl Shared {
             };
             (has_authority && status.takes_part).then_some(status)
         };
-        sample_when_durable(&self.io, &handle.log, first, count, status).await
+        sample_when_durable(&self.cx.io, &handle.log, first, count, status).await
     }
 }
 
@@ -366,7 +364,7 @@ impl Shared {
 ///
 /// A leader sends entries before they are durable, but only durable entries have fingerprints. So this waits until
 /// entry `first` is durable; otherwise the requesting replica would follow the leader without a comparison.
-/// [`Shared::serve`] limits the wait.
+/// The timeout for serving a request limits the wait.
 async fn sample_when_durable(
     io: &Io,
     log: &impl Fingerprints,
@@ -390,27 +388,6 @@ async fn sample_when_durable(
 fn disputed_range(status: &Status) -> Option<RangeInclusive<u64>> {
     let Verification::Disputed { index, .. } = status.verification else { return None };
     Some(index..=index)
-}
-
-/// Handles another replica's request for log fingerprints.
-pub(super) fn answer(
-    shared: &Arc<Shared>,
-    id: CallId,
-    bucket_id: u16,
-    authority: Authority,
-    first: u64,
-    count: u32,
-) {
-    let node = Arc::clone(shared);
-    let count = usize::try_from(count).unwrap_or(usize::MAX).min(COMPARED_ENTRIES.get());
-    let body = async move {
-        let sample = match node.replicas.handle(bucket_id) {
-            Some(handle) => node.sample(&handle, authority, first, count).await,
-            None => None,
-        };
-        node.calls.answer(id, Content::Repair(RepairCall::Sampled(sample)));
-    };
-    shared.serve("sample", id.peer, body);
 }
 
 #[cfg(test)]

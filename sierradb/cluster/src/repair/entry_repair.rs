@@ -6,34 +6,33 @@ use sierradb::replica::{Mender, ReplicaEntry};
 use sierradb_io::{NodeId, Shutdown, TaskName, mutant};
 use tokio::sync::oneshot;
 
+use super::tasks::Repairs;
 use crate::base::ids::node_of;
-use crate::base::limits::{CALL_TIMEOUT, MEND_AGAIN, MEND_ATTEMPTS};
+use crate::base::limits::{MEND_AGAIN, MEND_ATTEMPTS};
 use crate::message::rpc::{Content, EntryParts};
-use crate::node::handle::Shared;
-use crate::peers::calls::CallId;
 use crate::replication::handle::ReplicaHandle;
 
-impl Shared {
+impl Repairs {
     /// Repairs the corrupt entries that reads detect, using copies from other nodes. Runs until the future is dropped.
     pub(crate) async fn mend(self: Arc<Self>, handle: Arc<ReplicaHandle>) {
         loop {
             let mender = handle.log.damaged().await;
             while self.keepers(handle.log.bucket_id()).is_empty() {
-                self.io.sleep(MEND_AGAIN).await; // another node may join
+                self.cx.io.sleep(MEND_AGAIN).await; // another node may join
             }
-            if mutant!(self.io, damage_left) {
+            if mutant!(self.cx.io, damage_left) {
                 return;
             }
             let (tell, mut told) = oneshot::channel::<()>();
-            let (shared, bucket) = (Arc::clone(&self), handle.log.bucket_id());
+            let (this, bucket) = (Arc::clone(&self), handle.log.bucket_id());
             // Use a dedicated thread: the repair backs up the bytes that it replaces, and blocks on the disk.
             let name = TaskName { role: "mend", key: bucket.into() };
             let retired = handle.retired.clone();
             let body = async move {
-                shared.mend_segment(bucket, mender, &retired).await;
+                this.mend_segment(bucket, mender, &retired).await;
                 drop(tell);
             };
-            self.io.spawner().dedicated(name, Box::pin(body));
+            self.cx.io.spawner().dedicated(name, Box::pin(body));
             (&mut told).await.unwrap_or_default(); // the channel closes when the repair ends
         }
     }
@@ -47,12 +46,12 @@ impl Shared {
                 Err(error) => {
                     tracing::error!(%error, bucket, segment, "failed to scan a corrupt segment for repair; check the disk if this repeats");
                     failures += 1;
-                    self.io.sleep(MEND_AGAIN).await;
+                    self.cx.io.sleep(MEND_AGAIN).await;
                     continue;
                 }
             };
             let Some(entry) = self.ask_for_entry(bucket, index).await else {
-                self.io.sleep(MEND_AGAIN).await;
+                self.cx.io.sleep(MEND_AGAIN).await;
                 continue;
             };
             if let Err(error) = mender.write(&entry).await {
@@ -70,15 +69,13 @@ impl Shared {
     /// Returns the other nodes with a replica of the bucket, including learners.
     fn keepers(&self, bucket_id: u16) -> Vec<NodeId> {
         let members = self.replicas.members(bucket_id);
-        members.replicas().map(node_of).filter(|node| *node != self.id()).collect()
+        members.replicas().map(node_of).filter(|node| *node != self.cx.id).collect()
     }
 
     async fn ask_for_entry(&self, bucket_id: u16, index: u64) -> Option<ReplicaEntry> {
         for node in self.keepers(bucket_id) {
-            let asked = self.calls.ask(node, Content::Entry { bucket_id, index });
-            let Ok(asked) = asked else { continue }; // the node is down or its queue is full
-            let told = self.io.timeout(CALL_TIMEOUT, asked).await;
-            if let Some(Ok(Content::EntryIs(Some((index, term, frame))))) = told
+            let reply = self.peers.calls.call(node, Content::Entry { bucket_id, index }).await;
+            if let Some(Content::EntryIs(Some((index, term, frame)))) = reply
                 && let Ok(entry) = ReplicaEntry::from_frame((index, term), frame)
             {
                 return Some(entry);
@@ -86,24 +83,12 @@ impl Shared {
         }
         None
     }
-}
 
-/// Sends a committed entry to a node whose own copy is corrupt.
-pub(crate) fn answer(shared: &Arc<Shared>, id: CallId, bucket_id: u16, index: u64) {
-    let node = Arc::clone(shared);
-    let body = async move {
-        let shared = &node;
-        let handle = shared
-            .replicas
-            .handle(bucket_id)
-            .filter(|it| it.takes_part() && it.status().applied >= index);
-        let found = match handle {
-            Some(handle) => handle.log.fetch(index, index + 1, 1).await.unwrap_or_default(),
-            None => Vec::new(),
-        };
-        let parts = |it: ReplicaEntry| -> EntryParts { (it.index, it.term, it.into_frame()) };
-        let found = found.into_iter().next().map(parts);
-        shared.calls.answer(id, Content::EntryIs(found));
-    };
-    shared.serve("entry", id.peer, body);
+    /// Reads a committed entry for a node whose own copy is corrupt.
+    pub(crate) async fn entry_for_peer(&self, bucket_id: u16, index: u64) -> Option<EntryParts> {
+        let handle = self.replicas.handle(bucket_id);
+        let handle = handle.filter(|it| it.takes_part() && it.status().applied >= index)?;
+        let entry = handle.log.fetch(index, index + 1, 1).await.ok()?.into_iter().next()?;
+        Some((entry.index, entry.term, entry.into_frame()))
+    }
 }

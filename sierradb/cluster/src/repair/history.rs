@@ -5,16 +5,17 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use futures_util::future::join_all;
 use sierradb::backup::Fork;
 use sierradb_io::{Io, NodeId, TaskName};
+use uuid::Uuid;
 
+use super::tasks::Repairs;
 use crate::base::limits::{CALL_TIMEOUT, HISTORY_AGAIN, LEADER_WAIT};
+use crate::base::mutex::lock;
 use crate::message::rpc::{Content, RepairCall};
-use crate::node::handle::{Node, Shared};
-use crate::peers::calls::CallId;
 
 /// The cached file `history`, which describes the database that this one was restored or recovered from.
 pub(crate) struct History {
@@ -28,7 +29,7 @@ impl History {
     }
 
     fn known(&self) -> MutexGuard<'_, Option<Fork>> {
-        self.fork.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.fork)
     }
 
     /// Returns the cached history, loading the file if necessary.
@@ -41,35 +42,31 @@ impl History {
     }
 }
 
-impl Node {
-    /// Returns the point at which this database forked from the one that it was restored or recovered from, or `None`
-    /// if there is no such database. A node that has just joined asks the others.
-    pub async fn fork(&self) -> Option<Fork> {
-        let (shared, history) = (&self.shared, &self.shared.repairs.history);
-        if history.load(&shared.io).await.is_none() && shared.may_inherit_history() {
+impl Repairs {
+    pub(crate) async fn fork(&self) -> Option<Fork> {
+        let history = &self.history;
+        if history.load(&self.cx.io).await.is_none() && self.may_inherit_history() {
             let asked = async {
                 // Just after startup, no link is up yet.
-                while shared.ask_for_history(shared.informants()).await.is_empty() {
-                    shared.io.sleep(LEADER_WAIT).await;
+                while self.ask_for_history(self.informants()).await.is_empty() {
+                    self.cx.io.sleep(LEADER_WAIT).await;
                 }
             };
-            shared.io.timeout(CALL_TIMEOUT, asked).await;
+            self.cx.io.timeout(CALL_TIMEOUT, asked).await;
         }
         history.known().clone()
     }
-}
 
-impl Shared {
     /// Returns true if this node may have to fetch the file `history` from a peer: the cluster grew from a single
     /// server, and this node is not that server.
     fn may_inherit_history(&self) -> bool {
-        let table = &self.layout().table;
-        table.charter.founders == 1 && !table.row(self.id()).is_some_and(|row| row.is_founder)
+        let table = &self.peers.layout().table;
+        table.charter.founders == 1 && !table.row(self.cx.id).is_some_and(|row| row.is_founder)
     }
 
     /// Returns the connected peers that understand a history request.
     fn informants(&self) -> Vec<NodeId> {
-        let greetings = self.greetings();
+        let greetings = self.peers.greetings();
         greetings.iter().filter(|(_, it)| it.protocol() >= 1).map(|(node, _)| *node).collect()
     }
 
@@ -77,10 +74,10 @@ impl Shared {
     async fn ask_for_history(&self, nodes: Vec<NodeId>) -> Vec<NodeId> {
         let ask = |node| async move {
             let asked = self.ask_repair(node, RepairCall::History)?;
-            let answer = self.io.timeout(CALL_TIMEOUT, asked).await?.ok()?;
+            let answer = self.cx.io.timeout(CALL_TIMEOUT, asked).await?.ok()?;
             let Content::Repair(RepairCall::HistoryIs(history)) = answer else { return None };
             if let Some((parent, next_sequences)) = history {
-                self.repairs.history.known().get_or_insert(Fork { parent, next_sequences });
+                self.history.known().get_or_insert(Fork { parent, next_sequences });
             }
             Some(node)
         };
@@ -89,11 +86,11 @@ impl Shared {
 
     /// Fetches and saves the file `history` if it is missing. Each peer is asked once per startup of that peer.
     pub(crate) async fn inherit_history(self: Arc<Self>) {
-        let history = &self.repairs.history;
+        let history = &self.history;
         if !self.may_inherit_history() {
             return;
         }
-        if Fork::load(&self.io, &history.dir).await.is_some() {
+        if Fork::load(&self.cx.io, &history.dir).await.is_some() {
             return;
         }
         let mut asked = BTreeMap::new();
@@ -101,32 +98,26 @@ impl Shared {
             if let Some(fork) = history.known().clone() {
                 break fork;
             }
-            self.io.sleep(if asked.is_empty() { LEADER_WAIT } else { HISTORY_AGAIN }).await;
+            self.cx.io.sleep(if asked.is_empty() { LEADER_WAIT } else { HISTORY_AGAIN }).await;
             let boots: BTreeMap<_, _> =
-                self.peers().values().map(|it| (it.node, it.boot)).collect();
+                self.peers.views().values().map(|it| (it.node, it.boot)).collect();
             asked.retain(|node, boot| boots.get(node) == Some(boot));
             let mut nodes = self.informants();
             nodes.retain(|node| !asked.contains_key(node));
             let replied = self.ask_for_history(nodes).await.into_iter();
             asked.extend(replied.filter_map(|node| Some((node, *boots.get(&node)?))));
         };
-        let (io, dir) = (self.io.clone(), history.dir.clone());
+        let (io, dir) = (self.cx.io.clone(), history.dir.clone());
         let body = async move {
             if let Err(error) = fork.store(&io, &dir).await {
                 tracing::warn!(%error, "failed to save the file `history`, which records the last restore or recovery; events are not affected, and it is fetched again at the next startup. Check the disk");
             }
         };
-        self.io.spawner().dedicated(TaskName { role: "history", key: 1 }, Box::pin(body));
+        self.cx.io.spawner().dedicated(TaskName { role: "history", key: 1 }, Box::pin(body));
     }
-}
 
-/// Handles another node's request for the file `history`.
-pub(super) fn answer(shared: &Arc<Shared>, id: CallId) {
-    let node = Arc::clone(shared);
-    let body = async move {
-        let history =
-            node.repairs.history.load(&node.io).await.map(|it| (it.parent, it.next_sequences));
-        node.calls.answer(id, Content::Repair(RepairCall::HistoryIs(history)));
-    };
-    shared.serve("history", id.peer, body);
+    /// Returns the file `history` for another node.
+    pub(crate) async fn history_for_peer(&self) -> Option<(Uuid, Vec<u64>)> {
+        self.history.load(&self.cx.io).await.map(|it| (it.parent, it.next_sequences))
+    }
 }

@@ -5,30 +5,21 @@
 //! replaced meanwhile. The leader first confirms its leadership with a majority, which cannot include the corrupt
 //! replica. So the leader's log has every entry that the replica may have acknowledged and that can still be committed.
 
-use std::sync::Arc;
-
 use sierradb::replica::{LogStart, Order, ReplicaEntry, Standing};
 use sierradb_io::{mutant, site};
 use tokio::sync::oneshot;
 
+use super::tasks::Repairs;
 use crate::base::knobs::FETCH_BYTES;
 use crate::base::limits::{CALL_TIMEOUT, REFILL_AGAIN};
 use crate::message::rpc::{Content, Refill};
-use crate::node::handle::Shared;
-use crate::peers::calls::CallId;
+use crate::replica::OpenEntries;
 use crate::replication::handle::ReplicaHandle;
 
-/// The entries of a leader's log that are not applied yet.
-pub(crate) struct OpenEntries {
-    pub(crate) term: u64,
-    pub(crate) committed: u64,
-    pub(crate) entries: Vec<ReplicaEntry>,
-}
-
-impl Shared {
+impl Repairs {
     /// Fetches the lost entries from the leader, and returns the state to start the replica with. Waits for as long as
     /// there is no leader.
-    pub(crate) async fn refill(
+    pub(super) async fn refill(
         &self,
         handle: &ReplicaHandle,
         start: LogStart,
@@ -37,7 +28,7 @@ impl Shared {
         let mut whole = LogStart { standing: Standing::Sound, ..start };
         let mut from = whole.committed + 1;
         let mut to_cut = (!whole.open.is_empty()).then_some(from);
-        if mutant!(self.io, refill_keeps_open) {
+        if mutant!(self.cx.io, refill_keeps_open) {
             from += u64::try_from(whole.open.len()).unwrap_or(u64::MAX);
             to_cut = None;
         } else {
@@ -47,7 +38,7 @@ impl Shared {
         let mut ticket = 0;
         loop {
             let Some(refill) = self.ask_leader(bucket_id, from).await else {
-                self.io.sleep(REFILL_AGAIN).await;
+                self.cx.io.sleep(REFILL_AGAIN).await;
                 continue;
             };
             let made = refill
@@ -63,7 +54,7 @@ impl Shared {
                     from,
                     "another node sent entries that do not match this log; retrying the repair"
                 );
-                self.io.sleep(REFILL_AGAIN).await;
+                self.cx.io.sleep(REFILL_AGAIN).await;
                 continue;
             }
             for entry in &entries {
@@ -93,7 +84,7 @@ impl Shared {
                 }
             }
             if refill.is_last {
-                self.io.mark(site!("replica.refilled"));
+                self.cx.io.mark(site!("replica.refilled"));
                 tracing::info!(bucket = bucket_id, last = from - 1, "repaired the replica");
                 handle.log.reset_tickets();
                 return Ok(whole);
@@ -103,11 +94,8 @@ impl Shared {
 
     async fn ask_leader(&self, bucket_id: u16, from: u64) -> Option<Refill> {
         for node in self.replicas.others(bucket_id) {
-            let Ok(asked) = self.calls.ask(node, Content::Refill { bucket_id, from }) else {
-                continue; // the node is down or its queue is full
-            };
-            let told = self.io.timeout(CALL_TIMEOUT, asked).await;
-            if let Some(Ok(Content::Refilled(Some(refill)))) = told {
+            let reply = self.peers.calls.call(node, Content::Refill { bucket_id, from }).await;
+            if let Some(Content::Refilled(Some(refill))) = reply {
                 return Some(refill);
             }
         }
@@ -115,19 +103,20 @@ impl Shared {
     }
 
     /// Returns entries from index `from` on, if a quorum confirms that this node leads.
-    async fn entries_from(&self, handle: &ReplicaHandle, from: u64) -> Option<Refill> {
-        if !mutant!(self.io, refill_unconfirmed) {
-            let confirmed = self.io.timeout(CALL_TIMEOUT, handle.committed()).await;
+    pub(crate) async fn entries_from(&self, bucket_id: u16, from: u64) -> Option<Refill> {
+        let handle = self.replicas.active(bucket_id)?;
+        if !mutant!(self.cx.io, refill_unconfirmed) {
+            let confirmed = self.cx.io.timeout(CALL_TIMEOUT, handle.committed()).await;
             confirmed.filter(|is_known| *is_known)?;
         }
         let (tell, told) = oneshot::channel();
         handle.put(|inbox| inbox.refills.push(tell));
         let OpenEntries { term, committed, entries: open } =
-            self.io.timeout(CALL_TIMEOUT, told).await?.ok()?;
+            self.cx.io.timeout(CALL_TIMEOUT, told).await?.ok()?;
         // A reply can end at any entry. This knob lets the simulator end a long reply just before the commit index,
         // which is otherwise rare.
         let is_short =
-            from + 8 < committed && self.io.knob(site!("replica.whole_piece"), 1, 0) == 0;
+            from + 8 < committed && self.cx.io.knob(site!("replica.whole_piece"), 1, 0) == 0;
         let end = committed + u64::from(!is_short);
         let mut entries = match from <= committed {
             true => match handle.log.fetch(from, end, FETCH_BYTES.get()).await {
@@ -144,24 +133,10 @@ impl Shared {
         };
         let next = entries.last().map_or(from, |last| last.index + 1);
         let is_last = next > committed;
-        if is_last && !mutant!(self.io, refill_to_commit) {
+        if is_last && !mutant!(self.cx.io, refill_to_commit) {
             entries.extend(open.into_iter().filter(|entry| entry.index >= next));
         }
         let entries = entries.into_iter().map(|it| (it.index, it.term, it.into_frame())).collect();
         Some(Refill { term, committed, entries, is_last })
     }
-}
-
-/// Handles a `Refill` request from a replica that has lost the end of its log.
-pub(crate) fn answer(shared: &Arc<Shared>, id: CallId, bucket_id: u16, from: u64) {
-    let node = Arc::clone(shared);
-    let body = async move {
-        let shared = &node;
-        let refill = match shared.replicas.active(bucket_id) {
-            Some(handle) => shared.entries_from(&handle, from).await,
-            None => None,
-        };
-        shared.calls.answer(id, Content::Refilled(refill));
-    };
-    shared.serve("refill", id.peer, body);
 }

@@ -18,11 +18,11 @@
 mod blockage;
 mod compare;
 pub(crate) mod divergence;
-pub(crate) mod entry_repair;
+mod entry_repair;
 mod history;
 mod inputs;
 pub(crate) mod integrity;
-pub(crate) mod log_recovery;
+mod log_recovery;
 pub(crate) mod new_quorum;
 mod rollback;
 pub(crate) mod tasks;

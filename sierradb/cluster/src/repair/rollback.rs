@@ -4,12 +4,12 @@
 //! determines each replica's progress from scratch, so the replica asks the leader to transfer leadership to another
 //! voter.
 
+use super::tasks::Repairs;
 use crate::base::ids::node_of;
 use crate::base::limits::MEND_AGAIN;
-use crate::node::handle::Shared;
 use crate::replication::handle::ReplicaHandle;
 
-impl Shared {
+impl Repairs {
     /// Waits until the replica turns out to lack acknowledged entries, then requests leadership transfers until it
     /// receives entries again.
     pub(super) async fn catch_up_after_rollback(&self, handle: &ReplicaHandle) {
@@ -24,9 +24,13 @@ impl Shared {
             let mut heirs = handle.members().voters;
             heirs.retain(|id| ![handle.id, leader].contains(id));
             if let Some(heir) = heirs.get(attempt % heirs.len().max(1)) {
-                self.ask_to_hand_over(handle.log.bucket_id(), node_of(leader), node_of(*heir));
+                self.leaders.ask_to_hand_over(
+                    handle.log.bucket_id(),
+                    node_of(leader),
+                    node_of(*heir),
+                );
             }
-            self.io.sleep(MEND_AGAIN).await;
+            self.cx.io.sleep(MEND_AGAIN).await;
         }
     }
 }

@@ -1,38 +1,49 @@
-//! Connects the modules of this folder to a running node: their shared state, their task per replica, and their messages.
+//! The state that the modules of this folder share, and the repairs that run for each replica.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 use futures_util::future::join4;
-use sierradb_io::{Io, NodeId};
+use sierradb::replica::{LogStart, Standing};
+use sierradb_io::{Mono, NodeId, site};
 
-use super::blockage::Blockages;
-use super::divergence::{self, Verified};
-use super::history::{self, History};
+use super::divergence::Verified;
+use super::history::History;
+use crate::base::context::NodeContext;
+use crate::base::limits::MEND_AGAIN;
+use crate::leadership::leaders::Leaders;
 use crate::message::rpc::{Content, RepairCall};
-use crate::node::handle::Shared;
-use crate::peers::calls::{CallId, Reply};
+use crate::peers::calls::Reply;
+use crate::peers::state::Peers;
 use crate::replication::handle::ReplicaHandle;
+use crate::replication::replicas::Replicas;
 
-/// The node-wide state of the repair modules.
+/// Repairs the local replicas, and helps other nodes to repair theirs.
 pub(crate) struct Repairs {
+    pub(super) cx: Arc<NodeContext>,
+    pub(super) peers: Arc<Peers>,
+    pub(super) replicas: Arc<Replicas>,
+    pub(super) leaders: Arc<Leaders>,
     pub(super) verified: Verified,
     pub(super) history: History,
-    pub(super) blockages: Blockages,
+    /// The latest reason why each bucket cannot be copied, with the time when it was reported.
+    pub(super) blockages: Mutex<BTreeMap<u16, (Mono, String)>>,
 }
 
 impl Repairs {
-    /// Creates the state for the node with the data directory `dir`.
-    pub(crate) fn new(io: &Io, dir: PathBuf, bucket_count: u16) -> Self {
-        Self {
-            verified: Verified::new(io.clock().now(), bucket_count),
-            history: History::new(dir),
-            blockages: Blockages::default(),
-        }
+    pub(crate) fn new(
+        cx: Arc<NodeContext>,
+        peers: Arc<Peers>,
+        replicas: Arc<Replicas>,
+        leaders: Arc<Leaders>,
+        dir: PathBuf,
+    ) -> Arc<Self> {
+        let verified = Verified::new(cx.io.clock().now(), cx.database.bucket_count());
+        let (history, blockages) = (History::new(dir), Mutex::default());
+        Arc::new(Self { cx, peers, replicas, leaders, verified, history, blockages })
     }
-}
 
-impl Shared {
     /// Runs the repair tasks of a replica: repairing corrupt entries, checking for a diverged log, reporting corruption
     /// that blocks copying, and catching up after a disk rollback.
     pub(crate) async fn look_after(self: Arc<Self>, handle: Arc<ReplicaHandle>) {
@@ -47,19 +58,46 @@ impl Shared {
 
     /// Sends a repair request, unless the node is down or its release does not support it.
     pub(super) fn ask_repair(&self, node: NodeId, call: RepairCall) -> Option<Reply> {
-        (self.protocol_of(node) >= 1).then(|| self.calls.ask(node, Content::Repair(call)).ok())?
+        (self.peers.protocol_of(node) >= 1)
+            .then(|| self.peers.calls.ask(node, Content::Repair(call)).ok())?
     }
 
-    /// Dispatches a repair message from another node.
-    pub(crate) fn take_repair_call(self: &Arc<Self>, id: CallId, call: RepairCall) {
-        match call {
-            RepairCall::Sample { bucket_id, authority, first, count } => {
-                divergence::answer(self, id, bucket_id, authority, first, count);
+    /// Uses other nodes' copies to repair any log corruption that was found at startup. Returns `None` if the replica
+    /// must stay suspended.
+    pub(crate) async fn make_whole(
+        &self,
+        handle: &ReplicaHandle,
+        mut start: LogStart,
+    ) -> Option<LogStart> {
+        let bucket = handle.log.bucket_id();
+        while start.terms.is_empty() && handle.id != 0 {
+            // The index at which a term starts is unknown because of a corrupt entry. Retry until the repair task has
+            // fixed the entry.
+            match handle.log.terms(&start).await {
+                Ok(terms) => start.terms = terms,
+                Err(error) => {
+                    self.cx.io.mark(site!("replica.terms_hidden"));
+                    tracing::warn!(bucket, %error, "failed to read the log; the replica is suspended until the corrupt entry is repaired from another node");
+                    self.cx.io.sleep(MEND_AGAIN).await;
+                }
             }
-            RepairCall::History => history::answer(self, id),
-            RepairCall::Blocked { bucket_id, reason } => self.note_blockage(bucket_id, reason),
-            RepairCall::Sampled(_) | RepairCall::HistoryIs(_) => {
-                self.calls.answered(id, Content::Repair(call));
+        }
+        match &start.standing {
+            Standing::Sound => Some(start),
+            Standing::Damaged { cause } => {
+                tracing::warn!(bucket, %cause, "the end of the log is corrupt or missing; the replica is suspended while it is repaired from the leader");
+                let refilled = self.refill(handle, start).await;
+                if let Err(cause) = &refilled {
+                    tracing::error!(bucket, %cause, "failed to repair the replica; it stays suspended. Check the disk, then restart this node");
+                }
+                refilled.ok()
+            }
+            Standing::Forgotten => {
+                tracing::error!(
+                    bucket,
+                    "the replica's `state` file (its Raft votes) is missing or unusable; the replica is suspended until the leader adds it again. This is automatic if the other voters form a quorum; otherwise see `sierradb recover`"
+                );
+                None
             }
         }
     }

@@ -24,7 +24,7 @@ pub use election::ElectionSlots;
 pub(crate) use raft::eraftpb::Message;
 #[cfg(test)]
 pub(crate) use raft::eraftpb::MessageType;
-pub(crate) use step::{Bugs, Leadership, Replica};
+pub(crate) use step::{Bugs, Leadership, OpenEntries, Replica};
 
 #[cfg(test)]
 mod tests;

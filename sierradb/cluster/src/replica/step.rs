@@ -28,12 +28,11 @@ use super::change::Proposal;
 use super::effect::{Effect, Input};
 use super::election::ElectionSlots;
 use super::library_log::library_log;
+use super::log_storage::{LogStorage, from_raft, into_raft, limited};
 use crate::base::knobs::{
     MAX_HELD, MAX_INFLIGHT_MESSAGES, MAX_MESSAGE_BYTES, MAX_UNSTORED, MAX_UNSTORED_BYTES,
 };
 use crate::base::limits::{ELECTION_TICKS, HEARTBEAT_TICKS};
-use crate::repair::log_recovery::OpenEntries;
-use crate::replica::log_storage::{LogStorage, from_raft, into_raft, limited};
 
 /// The Raft state machine of one replica.
 pub(crate) struct Replica {
@@ -93,6 +92,13 @@ pub(crate) struct Leadership {
     pub(crate) term: u64,
     /// The leader's replica id; 0 if it is unknown.
     pub(crate) leader: u64,
+}
+
+/// The entries of a leader's log that are not applied yet.
+pub(crate) struct OpenEntries {
+    pub(crate) term: u64,
+    pub(crate) committed: u64,
+    pub(crate) entries: Vec<ReplicaEntry>,
 }
 
 impl Replica {

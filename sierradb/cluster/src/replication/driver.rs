@@ -20,17 +20,17 @@ use sierradb::replica::LogStart;
 use sierradb_io::{Clock, ClusterLink, Fut, Io, Mono, Shutdown, mutant, mutant_flag, site};
 use tokio::sync::oneshot;
 
+use super::fetches::{Fetched, Fetches};
+use super::handle::{ReplicaHandle, Status};
+use super::leader_check::{LeaderCheck, Verification};
+use super::outbox::Outbox;
+use super::pace::Pace;
+use super::read_index::Reads;
+use super::turn::Turn;
 use crate::base::ids::{index_of, node_of};
 use crate::base::knobs::{FETCH_BYTES, LARGE_ROUND_ENTRIES};
 use crate::base::limits::{BLOCKED_TICKS, FEW_ENTRIES, STUCK_TICKS, TICK, UNFIT_TICKS};
 use crate::replica::{Bugs, DeferredAppends, Effect, Input, Leadership, Replica, is_vote};
-use crate::replication::fetches::{Fetched, Fetches};
-use crate::replication::handle::{ReplicaHandle, Status};
-use crate::replication::leader_check::{LeaderCheck, Verification};
-use crate::replication::outbox::Outbox;
-use crate::replication::pace::Pace;
-use crate::replication::read_index::Reads;
-use crate::replication::turn::Turn;
 
 /// Copying to learners is throttled by a pause after each disk read. The read's own duration counts toward that pause,
 /// up to this many nanoseconds.
@@ -168,7 +168,7 @@ impl Driver {
             match self.drop_erased(event) {
                 Event::Stop => break,
                 Event::Tick => {
-                    io.recompute(|_| self.replica.recompute_at_tick(&self.handle));
+                    io.recompute(|_| self.replica.recompute_at_tick(self.handle.members()));
                     // Skip missed ticks, for example after the machine was suspended.
                     next_tick = (next_tick + TICK).max(io.clock().now());
                     tick = io.clock().sleep_until(next_tick);

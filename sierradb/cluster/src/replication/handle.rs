@@ -2,19 +2,19 @@
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use sierradb::replica::{Membership, ReplicaLog};
 use sierradb_io::Shutdown;
 use tokio::sync::{Notify, oneshot};
 
+use super::freshness::Freshness;
+use super::leader_check::{Checked, Verification};
+use super::read_index::Reader;
 use crate::base::knobs::MAX_INBOX_MESSAGES;
 use crate::base::limits::{DEFAULT_COPY_BYTES_PER_SECOND, FORSAKEN_TICKS};
-use crate::read::local::Freshness;
-use crate::repair::log_recovery::OpenEntries;
-use crate::replica::{Leadership, Message, Progress, Proposal};
-use crate::replication::leader_check::{Checked, Verification};
-use crate::replication::read_index::Reader;
+use crate::base::mutex::lock;
+use crate::replica::{Leadership, Message, OpenEntries, Progress, Proposal};
 
 /// A handle to a local replica.
 pub(crate) struct ReplicaHandle {
@@ -129,13 +129,9 @@ impl ReplicaHandle {
         })
     }
 
-    fn lock(&self) -> MutexGuard<'_, Inbox> {
-        self.inbox.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Updates the inbox and wakes the driver.
     pub(crate) fn put(&self, put: impl FnOnce(&mut Inbox)) {
-        put(&mut self.lock());
+        put(&mut lock(&self.inbox));
         self.came.notify_one();
     }
 
@@ -150,33 +146,33 @@ impl ReplicaHandle {
 
     /// Takes the contents of the inbox.
     pub(crate) fn take(&self) -> Inbox {
-        std::mem::take(&mut self.lock())
+        std::mem::take(&mut lock(&self.inbox))
     }
 
     pub(crate) fn status(&self) -> Status {
-        *self.status.lock().unwrap_or_else(PoisonError::into_inner)
+        *lock(&self.status)
     }
 
     pub(crate) fn progress(&self) -> Vec<Progress> {
-        self.progress.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        lock(&self.progress).clone()
     }
 
     pub(crate) fn set_progress(&self, progress: Vec<Progress>) {
-        *self.progress.lock().unwrap_or_else(PoisonError::into_inner) = progress;
+        *lock(&self.progress) = progress;
     }
 
     pub(crate) fn short_voters(&self) -> Vec<u64> {
-        self.short_voters.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        lock(&self.short_voters).clone()
     }
 
     pub(crate) fn set_short_voters(&self, voters: Vec<u64>) {
-        *self.short_voters.lock().unwrap_or_else(PoisonError::into_inner) = voters;
+        *lock(&self.short_voters) = voters;
     }
 
     /// Publishes a new status, and wakes waiters if leadership or health has changed.
     pub(crate) fn set_status(&self, status: Status) {
         let before = {
-            let mut current = self.status.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut current = lock(&self.status);
             std::mem::replace(&mut *current, status)
         };
         let news = |it: &Status| {
@@ -192,24 +188,24 @@ impl ReplicaHandle {
     }
 
     pub(crate) fn unreadable(&self) -> Option<String> {
-        self.unreadable.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        lock(&self.unreadable).clone()
     }
 
     /// Records why a read for another replica failed, and returns whether the cause has changed.
     pub(crate) fn set_unreadable(&self, cause: &str) -> bool {
-        let mut known = self.unreadable.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = lock(&self.unreadable);
         known.replace(cause.to_owned()).is_none_or(|before| before != cause)
     }
 
     pub(crate) fn members(&self) -> Membership {
-        self.members.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        lock(&self.members).clone()
     }
 
     pub(crate) fn set_members(&self, members: Membership) {
         if members.replicas().count() > 1 {
             self.log.expect_mender();
         }
-        *self.members.lock().unwrap_or_else(PoisonError::into_inner) = members;
+        *lock(&self.members) = members;
     }
 
     /// Sets the rate limit for copying to learners; 0 pauses copying.

@@ -11,6 +11,7 @@
 
 pub(crate) mod driver;
 mod fetches;
+mod freshness;
 pub(crate) mod handle;
 pub(crate) mod leader_check;
 mod outbox;

@@ -1,14 +1,15 @@
 //! The local replicas, and the members and leader of each bucket as far as this node knows.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use sierradb::replica::Membership;
 use sierradb_io::NodeId;
 use tokio::sync::Notify;
 
+use super::handle::ReplicaHandle;
 use crate::base::ids::{is_removed, node_of};
-use crate::replication::handle::ReplicaHandle;
+use crate::base::mutex::lock;
 
 /// The buckets of a cluster as one of its nodes sees them.
 pub(crate) struct Replicas {
@@ -33,10 +34,6 @@ struct Slot {
     added: Notify,
     /// Notified when the hint of the bucket changes.
     hinted: Notify,
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Replicas {

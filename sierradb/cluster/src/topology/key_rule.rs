@@ -8,12 +8,10 @@
 //! A backup contains only the logs. The founding nodes therefore also record the rule in the log of bucket 0 before
 //! they first serve clients.
 
-use sierradb::{Database, Feature, KeyRule};
+use sierradb::{Database, KeyRule};
 use uuid::Uuid;
 
 use super::table::Charter;
-use crate::base::limits::{LEADER_WAIT, WAITING_TOLD};
-use crate::node::handle::Node;
 
 /// The prefixes that mark the key rule in the id of a cluster. Other cluster ids are random or hashes, so they have a
 /// given prefix with a probability of 2^-48.
@@ -38,39 +36,6 @@ impl Charter {
     /// Adopts the key rule of `database`, for a cluster that is being created from that database.
     pub(crate) fn take_key_rule(&mut self, database: &Database) {
         self.cluster = Uuid::from_u128(with_key_rule(self.cluster.as_u128(), database.key_rule()));
-    }
-}
-
-impl Node {
-    /// Makes sure that the log records the partition key rule. Call this before the node serves clients, and before
-    /// [`Node::access_checked`]. In a new cluster with `braces` or `single`, it waits until bucket 0 has stored that
-    /// record.
-    pub async fn record_key_rule(&self) {
-        let shared = &self.shared;
-        let is_alone = shared.layout().table.rows.len() == 1;
-        let is_new = match is_alone {
-            true => shared.database.stats().buckets.iter().all(|bucket| bucket.events == 0),
-            false => self.is_founder() && self.is_access_unchecked(),
-        };
-        let Some(feature) = Feature::of_key_rule(shared.database.key_rule()) else { return };
-        if !(is_new || is_alone) {
-            return;
-        }
-        let mut next_warning = shared.io.clock().now() + WAITING_TOLD;
-        while let Err(error) = self.enable(feature).await {
-            if !is_new {
-                tracing::warn!(%error, "failed to record the key rule in the log, so backups may lack it; repair bucket 0, then restart");
-                return;
-            }
-            if shared.dismissed.is_cancelled() {
-                return; // a refused node cannot store events either
-            }
-            if shared.io.clock().now() >= next_warning {
-                next_warning = shared.io.clock().now() + WAITING_TOLD;
-                tracing::warn!(%error, "failed to record the key rule in the log; retrying. This node serves no clients until that succeeds");
-            }
-            shared.io.sleep(LEADER_WAIT).await;
-        }
     }
 }
 

@@ -399,6 +399,23 @@ impl Table {
     }
 }
 
+/// A node table and the target placement that follows from it.
+pub(crate) struct Layout {
+    pub(crate) table: Table,
+    wish: Vec<Vec<NodeId>>,
+}
+
+impl Layout {
+    pub(crate) fn new(table: Table) -> Self {
+        Self { wish: table.wish(), table }
+    }
+
+    /// Returns the nodes that should hold a bucket according to the target placement.
+    pub(crate) fn wish(&self, bucket_id: u16) -> &[NodeId] {
+        self.wish.get(usize::from(bucket_id)).map_or(&[], Vec::as_slice)
+    }
+}
+
 #[cfg(test)]
 pub(crate) mod tests {
     use super::NodeState::{Active, Draining, Gone, Joining, Leaving};

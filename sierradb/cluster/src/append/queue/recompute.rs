@@ -1,11 +1,11 @@
 //! Checks the order of an append queue in simulation.
 
-use super::QueueSlot;
+use super::{QueueSlot, lock};
 
 impl QueueSlot {
     /// The batch must have been sent just now.
     pub(crate) fn recompute(&self) {
-        let (state, own) = (self.line.lock(), self.number);
+        let (state, own) = (lock(&self.line.0), self.number);
         for (number, standing) in state.places.range(..=own) {
             assert!(standing.way.is_some(), "recomputed append order: {own} overtook {number}");
             assert!(!standing.marks.is_empty(), "recomputed append marks: {number} has none");

@@ -1,15 +1,14 @@
 //! Checks a replica's bookkeeping against the state of the `raft` crate in simulation.
 
 use raft::StateRole;
+use sierradb::replica::Membership;
 
 use super::Replica;
-use crate::replication::handle::{ReplicaHandle, Status};
 
 impl Replica {
     /// All effects must have been carried out, and the status published.
-    pub(crate) fn recompute(&self, handle: &ReplicaHandle) {
+    pub(crate) fn recompute(&self, applied: u64, planning: Option<u64>) {
         let (raft, log) = (&self.node.raft, &self.node.raft.raft_log);
-        let Status { applied, planning, .. } = handle.status();
         assert!(!self.node.has_ready(), "recomputed replica: a `Ready` is left");
         assert_eq!(applied, log.committed.min(log.persisted), "recomputed applied index");
         let leads = raft.state == StateRole::Leader && raft.lead_transferee.is_none();
@@ -39,11 +38,10 @@ impl Replica {
     }
 
     /// Runs the checks that cost too much for every event.
-    pub(crate) fn recompute_at_tick(&self, handle: &ReplicaHandle) {
+    pub(crate) fn recompute_at_tick(&self, members: Membership) {
         let mut known = self.node.raft.prs().conf().to_conf_state();
         known.voters.sort_unstable();
         known.learners.sort_unstable();
-        let members = handle.members();
         assert_eq!(members, self.members, "recomputed published membership");
         assert_eq!(members.voters, known.voters, "recomputed voters");
         assert_eq!(members.learners, known.learners, "recomputed learners");

@@ -1,0 +1,72 @@
+//! The context that every part of a node gets: its I/O, its database and its shutdown signals.
+//!
+//! # Invariant
+//!
+//! Shutdown runs in order: `closing` (request no more leadership, and transfer what is led here), `dismissed` (stop all
+//! replicas), `stop` (end the other tasks). `dismissed` also fires alone, when the cluster refuses this node.
+
+use std::time::Duration;
+
+use sierradb::Database;
+use sierradb_io::{Io, NodeId, Shutdown, TaskName, site};
+
+use super::limits::CALL_TIMEOUT;
+
+pub(crate) struct NodeContext {
+    pub(crate) id: NodeId,
+    /// A random id of this startup.
+    pub(crate) life: u64,
+    pub(crate) io: Io,
+    /// The internal database handle, which can also read notes (internal log records).
+    pub(crate) database: Database,
+    pub(crate) append_timeout: Duration,
+    pub(crate) stop: Shutdown,
+    /// Fires when shutdown begins. The node then requests no more leaderships.
+    pub(crate) closing: Shutdown,
+    /// Stops all replicas, at shutdown or when the cluster refuses this node.
+    pub(crate) dismissed: Shutdown,
+}
+
+impl NodeContext {
+    /// Spawns a task that handles a peer's request, and cancels it after `CALL_TIMEOUT`.
+    pub(crate) fn serve(
+        &self,
+        role: &'static str,
+        peer: NodeId,
+        task: impl Future<Output = ()> + Send + 'static,
+    ) {
+        let io = self.io.clone();
+        let body = async move {
+            io.chaos(site!("call.received")).await;
+            if io.timeout(CALL_TIMEOUT, task).await.is_none() {
+                io.mark(site!("cluster.answer_too_late"));
+            }
+        };
+        self.mind(role, peer.0.into(), body);
+    }
+
+    /// Spawns a task that is cancelled when the node stops.
+    pub(crate) fn mind(
+        &self,
+        role: &'static str,
+        key: u64,
+        task: impl Future<Output = ()> + Send + 'static,
+    ) {
+        let stop = self.stop.clone();
+        let body = async move {
+            tokio::select! {
+                biased; // shutdown takes priority
+                () = stop.cancelled() => {}
+                () = task => {}
+            }
+        };
+        self.io.spawner().spawn(TaskName { role, key }, Box::pin(body));
+    }
+}
+
+impl Drop for NodeContext {
+    fn drop(&mut self) {
+        self.dismissed.cancel();
+        self.stop.cancel();
+    }
+}

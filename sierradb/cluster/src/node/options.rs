@@ -1,0 +1,173 @@
+//! The configuration of a node.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use sierradb::{DatabaseOptions, Feature};
+use sierradb_io::Io;
+use uuid::Uuid;
+
+use crate::base::limits::{DEFAULT_COPY_BYTES_PER_SECOND, DEFAULT_REPLACE_AFTER};
+use crate::message::greeting::{Extras, Greeting, PROTOCOL, Sequel, ZoneTrailer};
+use crate::message::welcome::Welcome;
+use crate::peers::record::{Record, new_name};
+use crate::topology::table::Charter;
+use crate::topology::zone::Zone;
+
+/// The configuration of a node.
+#[derive(Debug, Clone)]
+pub struct NodeOptions {
+    /// The data directory.
+    pub dir: PathBuf,
+    /// The storage options. Partition count, bucket count and segment size must be the same on all nodes.
+    pub database: DatabaseOptions,
+    /// How the node becomes a cluster member, if it is not one yet.
+    pub beginning: Beginning,
+    /// The address on which this node serves clients. Other nodes show it to operators.
+    pub client_address: String,
+    /// The cluster name, which is passed to joining nodes; empty for the default.
+    pub cluster_name: String,
+    /// Minimum wait before founding a cluster, so that a member of an existing cluster has time to connect.
+    pub first_start_wait: Duration,
+    /// Downtime after which a node's replicas move elsewhere, if there are more nodes than replicas per bucket. Zero
+    /// disables this.
+    pub replace_after: Duration,
+    /// How fast a leader reads the log of a bucket for new replicas.
+    pub copy_bytes_per_second: u64,
+    /// The zone that this node runs in.
+    pub zone: Option<Zone>,
+}
+
+/// How a directory becomes a member of a cluster.
+#[derive(Debug, Clone)]
+pub enum Beginning {
+    /// Create a new cluster of the nodes 1 to `nodes`, all of which have new data directories.
+    Together {
+        /// The number of founding nodes.
+        nodes: u16,
+        /// The replication factor, capped at `nodes`.
+        factor: u16,
+        /// The cluster id, which must be the same on all founders and unique to the cluster.
+        cluster: u128,
+    },
+    /// Start as the first node of a cluster that others will join. The directory may hold the events of a single
+    /// server.
+    Alone {
+        /// The replication factor, which applies once there are enough nodes.
+        factor: u16,
+    },
+    /// Join an existing cluster, using the welcome from one of its members.
+    Joining(Box<Welcome>),
+}
+
+impl NodeOptions {
+    /// Returns the default options for a node with this directory.
+    pub fn new(dir: PathBuf, database: DatabaseOptions, beginning: Beginning) -> Self {
+        Self {
+            dir,
+            database,
+            beginning,
+            client_address: String::new(),
+            cluster_name: String::new(),
+            first_start_wait: Duration::ZERO,
+            replace_after: DEFAULT_REPLACE_AFTER,
+            copy_bytes_per_second: DEFAULT_COPY_BYTES_PER_SECOND,
+            zone: None,
+        }
+    }
+
+    /// Returns the cluster settings from the configuration. Their database id is nil, unless this node is joining an
+    /// existing cluster and has the id from its welcome message.
+    pub(super) fn charter(&self, io: &Io) -> Charter {
+        let (cluster, founders, factor) = match &self.beginning {
+            Beginning::Joining(welcome) => return welcome.charter().clone(),
+            Beginning::Together { nodes, factor, cluster } => {
+                (Uuid::from_u128(*cluster), *nodes, *factor.min(nodes))
+            }
+            Beginning::Alone { factor } => (new_name(io), 1, *factor),
+        };
+        let DatabaseOptions { partition_count, bucket_count, segment_size_bytes, .. } =
+            self.database;
+        Charter {
+            cluster,
+            identity: Uuid::nil(),
+            founders,
+            factor,
+            partition_count,
+            bucket_count,
+            segment_size_bytes,
+            max_transaction_bytes: 0,
+        }
+    }
+
+    /// Creates a greeting from this node's record. It asks for a greeting in reply.
+    pub(super) fn greeting(&self, record: &Record) -> Greeting {
+        Greeting {
+            incarnation: record.incarnation,
+            boot: record.boot,
+            lives: record.lives.clone(),
+            members: record.directories(),
+            client_address: self.client_address.clone(),
+            asks_back: true,
+            sequel: Some(Sequel { table: record.table.clone() }),
+            extras: Some(Extras {
+                protocol: PROTOCOL,
+                is_stand_in: record.is_stand_in,
+                cluster_name: self.cluster_name.clone(),
+                access: None,
+                wants_users: false,
+                users: None,
+                supported: Feature::KNOWN.iter().map(|it| it.name().to_owned()).collect(),
+                enabled: Vec::new(),
+                order_clock_ns: 0,
+            }),
+            zones: Some(ZoneTrailer {
+                own: self.zone.clone(),
+                table: record.table.as_ref().and_then(|table| table.zones.clone()),
+            }),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use sierradb_io::NodeId;
+
+    use super::*;
+    use crate::topology::table::tests::table;
+    use crate::topology::zone::tests::zones;
+
+    #[test]
+    fn greetings_are_compatible_with_release_0_5() {
+        let mut record = Record::fresh(NodeId(1), Uuid::from_u128(1));
+        record.set_table(table(3, 3));
+        let beginning = Beginning::Alone { factor: 3 };
+        let new = NodeOptions::new("/data".into(), Default::default(), beginning).greeting(&record);
+        let Greeting { incarnation, boot, lives, members, sequel, .. } = new.clone();
+        let old = (incarnation, boot, lives, members, String::new(), true, sequel);
+        let bytes = postcard::to_extend(&old, Vec::new()).unwrap();
+        assert_eq!(postcard::from_bytes(&bytes), Ok(new.clone().without_extras()));
+        let bytes = postcard::to_extend(&new, Vec::new()).unwrap();
+        assert_eq!(
+            (postcard::from_bytes(&bytes), postcard::from_bytes(&bytes)),
+            (Ok(old), Ok(new))
+        );
+    }
+
+    #[test]
+    fn greetings_carry_zones_and_are_compatible_with_release_0_6() {
+        let mut record = Record::fresh(NodeId(1), Uuid::from_u128(1));
+        record.set_table(table(3, 3).with_zones(Some(zones("abc"))));
+        let beginning = Beginning::Alone { factor: 3 };
+        let mut options = NodeOptions::new("/data".into(), Default::default(), beginning);
+        options.zone = Zone::try_from("d".to_owned()).ok();
+        let bytes = postcard::to_extend(&options.greeting(&record), Vec::new()).unwrap();
+        let new: Greeting = postcard::from_bytes(&bytes).unwrap();
+        assert_eq!((new.table(), new.zone()), (record.table, options.zone.as_ref()));
+        let Greeting { incarnation, boot, lives, members, sequel, extras, .. } = new.clone();
+        let old = (incarnation, boot, lives, members, String::new(), true, sequel, extras);
+        let old = postcard::to_extend(&old, Vec::new()).unwrap();
+        assert!(bytes.starts_with(&old));
+        assert_eq!(postcard::from_bytes(&old), Ok(Greeting { zones: None, ..new }));
+    }
+}
