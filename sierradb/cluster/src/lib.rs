@@ -56,7 +56,6 @@ pub use repair::integrity::{Corruption, Integrity, RecoveryProgress};
 pub use repair::new_quorum::{Recovery, RecoveryError, Salvage};
 pub use replica::ElectionSlots;
 pub use topology::key_rule::with_key_rule;
-pub use topology::placement::{Move, Placement, PlacementNode, moves, place, score};
 pub use topology::rebalance::{Holders, rebalance};
 pub use topology::table::{AmendError, Charter, NodeState};
 pub use topology::zone::{InvalidZone, Zone};

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use sierradb_io::NodeId;
 use uuid::Uuid;
 
-use super::placement::{PlacementNode, place};
+use super::placement::place;
 use super::rebalance::{Holders, rebalance};
 use super::spread::spread;
 use super::zone::{Zone, Zones};
@@ -176,8 +176,7 @@ impl Charter {
     /// Returns the initial placement. All nodes compute the same one.
     pub fn first_holders(&self) -> Holders {
         let id = |node: NodeId| Uuid::from_u64_pair(self.seed(), node.0.into());
-        let all: Vec<_> =
-            self.founders().map(|it| PlacementNode { id: id(it), zone: None }).collect();
+        let all: Vec<_> = self.founders().map(id).collect();
         let placed = place(&all, self.bucket_count, self.factor);
         let node = |id: &Uuid| NodeId(u32::try_from(id.as_u64_pair().1).unwrap_or(0));
         let sorted = |bucket: &Vec<Uuid>| {
@@ -185,7 +184,7 @@ impl Charter {
             holders.sort_unstable();
             holders
         };
-        placed.buckets.iter().map(sorted).collect()
+        placed.iter().map(sorted).collect()
     }
 
     /// Returns the number of voters per bucket for this many nodes. With two voters, losing either stops appends, so
