@@ -10,12 +10,12 @@ use std::sync::Arc;
 use futures_util::future::try_join_all;
 use sierradb::backup::{BackupError, Frames, LogPlace};
 use sierradb::{Feature, PartitionId, ReadError};
-use sierradb_io::{Class, NodeId, mutant, site};
+use sierradb_io::{NodeId, mutant, site};
 
 use crate::append::forward::AppendRouter;
 use crate::base::context::NodeContext;
 use crate::base::limits::{HOLD_TIMEOUT, HOLDS};
-use crate::message::rpc::{Content, Envelope};
+use crate::message::rpc::Content;
 use crate::peers::state::Peers;
 use crate::read::ask::ReadRouter;
 use crate::replication::replicas::Replicas;
@@ -102,10 +102,9 @@ impl Backups {
         self.appends.gate.set(&self.cx.io, is_on);
         let nodes: Vec<NodeId> = self.peers.views().keys().copied().collect();
         for node in nodes.into_iter().filter(|node| self.knows_backups(*node)) {
-            let hold = Envelope { number: 0, content: Content::Hold { is_on } };
             // Ignore send errors. A lost message only makes this snapshot attempt fail, or pauses the peer's appends a
             // little longer.
-            self.peers.link.try_send(node, Class::Rpc, hold.encode()).unwrap_or_default();
+            self.peers.send(node, Content::Hold { is_on });
         }
     }
 

@@ -135,17 +135,18 @@ impl Future for Claim {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use std::pin::pin;
 
     use sierradb::{NewEvent, StreamId};
     use sierradb_io::Mono;
+    use uuid::Uuid;
 
     use super::*;
 
     const PARTITION: PartitionId = PartitionId::new(3);
 
-    fn transaction(payload_bytes: usize) -> Transaction {
+    pub(crate) fn transaction(payload_bytes: usize) -> Transaction {
         let key = Uuid::from_u128(1);
         let event = NewEvent {
             event_id: Uuid::from_u128(2),

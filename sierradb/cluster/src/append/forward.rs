@@ -550,35 +550,18 @@ mod tests {
     use std::pin::pin;
     use std::task::{Context, Poll, Waker};
 
-    use sierradb::{
-        Condition, ExpectedVersion, NewEvent, PartitionId, ReadError, Selector, StreamId,
-    };
-    use uuid::Uuid;
+    use sierradb::{Condition, PartitionId, ReadError, Selector};
 
     use super::*;
-    use crate::append::queue::AppendQueue;
-
-    fn transaction() -> Transaction {
-        let key = Uuid::from_u128(1);
-        let event = NewEvent {
-            event_id: Uuid::from_u128(2),
-            stream_id: StreamId::new("account-1").unwrap(),
-            stream_version: ExpectedVersion::Any,
-            event_name: "Opened".to_owned(),
-            timestamp: 1,
-            payload: Vec::new(),
-            metadata: Vec::new(),
-        };
-        Transaction::new(key, key, vec![event]).unwrap()
-    }
+    use crate::append::batch::tests::transaction;
 
     #[test]
     fn a_leader_on_an_old_release_fails_only_conditional_appends() {
         let absent = [Condition::Absent { selector: Selector::new(), from: 0 }];
-        let checked = transaction().with_conditions(&absent).unwrap();
+        let checked = transaction(0).with_conditions(&absent).unwrap();
         let (queue, arrival) =
             (Arc::new(AppendQueue::default()), Arrival { now: Mono(0), wall_ns: 0 });
-        let claims = [checked.clone(), checked, transaction()]
+        let claims = [checked.clone(), checked, transaction(0)]
             .map(|it| queue.put(PartitionId::new(3), it, arrival).0);
         let mut forwarded = ForwardedAppend::new(0, queue.take().unwrap(), CALL_TIMEOUT);
         forwarded.settle(vec![Outcome::Open(AppendError::Closing)], |_| 3);
@@ -593,7 +576,7 @@ mod tests {
     /// Simulates an append attempt that fails on corrupt data, calls `end` on the batch, and polls the append's result.
     fn after_damage(end: impl FnOnce(&mut ForwardedAppend)) -> Poll<Answer> {
         let partition = PartitionId::new(3);
-        let append = transaction();
+        let append = transaction(0);
         let queue = Arc::new(AppendQueue::default());
         let (claim, _) = queue.put(partition, append, Arrival { now: Mono(0), wall_ns: 0 });
         let mut forwarded = ForwardedAppend::new(0, queue.take().unwrap(), CALL_TIMEOUT);

@@ -230,14 +230,8 @@ impl Registry {
                     layout.table.awaits_zone(node, |it| self.peers.is_up(it))
                         && !mutant!(self.cx.io, lost_zone_recreated)
                 };
-                (
-                    node,
-                    if is_up || is_awaited() {
-                        now
-                    } else {
-                        seen.get(&node).copied().unwrap_or(unseen)
-                    },
-                )
+                let last = seen.get(&node).copied().unwrap_or(unseen);
+                (node, if is_up || is_awaited() { now } else { last })
             };
             let peers: Vec<_> = self.peers.views().values().map(|it| (it.node, it.is_up)).collect();
             seen = peers.into_iter().map(last_seen).collect();

@@ -11,10 +11,7 @@ impl Node {
     /// Publishes this node's authentication settings to its peers, now and in later greetings. The server calls it
     /// again after a change.
     pub fn publish_access(&self, source: Arc<dyn AccessSource>) {
-        let parts = &self.parts;
-        parts.peers.set_access(source);
-        let peers = parts.peers.connected();
-        peers.into_iter().for_each(|peer| parts.peers.greet(peer));
+        self.parts.peers.publish_access(source);
     }
 
     /// Returns the summary of the authentication settings of `node`, if it is known. `node` may be the local node.

@@ -103,7 +103,7 @@ impl Parts {
         trust: &Trust,
         peer: NodeId,
         epoch: LinkEpoch,
-        body: &bytes::Bytes,
+        body: &Bytes,
     ) -> Result<Envelope, postcard::Error> {
         let (envelope, clock_ns) = Envelope::decode_with_clock(body)?;
         if trust.is_trusted(peer, epoch) && !mutant!(self.cx.io, forwarded_without_clock) {
@@ -148,12 +148,13 @@ impl Parts {
             Err(NOT_NOTED) if !mutant!(self.cx.io, unsaved_peer_dismissed) => {}
             Err(reason) => {
                 self.peers.link.refuse_peer(peer, epoch);
-                self.dismiss(peer, reason);
+                // The peer then suspends its replicas, so that it cannot mislead nodes that still trust it.
+                self.peers.send(peer, Content::Dismissed { reason: reason.to_owned() });
             }
         }
         if greeting.asks_back {
             let reply = self.peers.greeting_back(heard.is_ok().then_some(&greeting));
-            self.send(peer, Envelope { number: 0, content: Content::Greeting(reply) });
+            self.peers.send(peer, Content::Greeting(reply));
         }
         match heard {
             Ok(_) => self.peers.greetings().insert(peer, greeting),
@@ -203,18 +204,6 @@ impl Parts {
         }
     }
 
-    /// Sends a message that needs no reply. If it is lost, one of the two nodes greets again.
-    fn send(&self, peer: NodeId, envelope: Envelope) {
-        self.peers.link.try_send(peer, Class::Rpc, envelope.encode()).unwrap_or_default();
-    }
-
-    /// Notifies a peer that it is refused, so that it suspends its replicas and cannot mislead nodes that still trust
-    /// it.
-    fn dismiss(&self, peer: NodeId, reason: &str) {
-        let content = Content::Dismissed { reason: reason.to_owned() };
-        self.send(peer, Envelope { number: 0, content });
-    }
-
     /// Handles a refusal of this node by a trusted peer.
     fn dismissed_by(&self, peer: NodeId, reason: &str) {
         // Once the node table has changed, only the table decides membership. A refusal other than `BOOT_WENT_BACK`
@@ -234,7 +223,7 @@ impl Parts {
     }
 
     /// Routes the Raft messages of a frame to their replicas.
-    fn pass_on(&self, peer: NodeId, mut frame: bytes::Bytes) {
+    fn pass_on(&self, peer: NodeId, mut frame: Bytes) {
         loop {
             let (group, message) = match take_message(&mut frame) {
                 Ok(Some(next)) => next,

@@ -170,11 +170,8 @@ impl Node {
         }
         // A successful `Count` proves that the replica is caught up: it replies only after applying every entry that
         // its leader confirms as committed.
-        let asked = parts
-            .peers
-            .is_up(node)
-            .then(|| parts.peers.calls.ask(node, Content::Count { bucket_id }));
-        let Some(Ok(reply)) = asked else { return false };
+        let send = || parts.peers.calls.ask(node, Content::Count { bucket_id });
+        let Some(Ok(reply)) = parts.peers.is_up(node).then(send) else { return false };
         matches!(reply.await, Ok(Content::Counted(Some(_))))
     }
 

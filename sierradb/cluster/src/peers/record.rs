@@ -24,7 +24,7 @@ const NAME: &str = "cluster";
 const MAX_BYTES: usize = 32 << 20;
 
 /// The contents of the file `cluster`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Record {
     /// The file format. It becomes 2 once the members differ from the configured ones, so that older versions refuse
     /// the file.
@@ -100,22 +100,7 @@ pub(crate) enum RecordError {
 impl Record {
     /// Creates the record of a directory that has not joined a cluster.
     pub(crate) fn fresh(node: NodeId, incarnation: Uuid) -> Self {
-        Self {
-            format: 1,
-            node: node.0,
-            incarnation,
-            boot: 0,
-            lives: Vec::new(),
-            is_recovering: false,
-            is_stand_in: false,
-            is_outrun: false,
-            is_access_unchecked: false,
-            cluster_name: None,
-            first_order_ns: None,
-            members: BTreeMap::new(),
-            table: None,
-            zones: None,
-        }
+        Self { format: 1, node: node.0, incarnation, ..Self::default() }
     }
 
     /// Reads the record in `dir`, if there is one.

@@ -14,6 +14,7 @@ use crate::base::ids::index_of;
 use crate::base::mutex::lock;
 use crate::message::access::{AccessSource, PeerAccess, Secret};
 use crate::message::greeting::{Greeting, reachable_client_address};
+use crate::message::rpc::{Content, Envelope};
 use crate::message::welcome::{Details, Welcome};
 use crate::topology::table::{Layout, NodeState, Row, Table};
 use crate::topology::zone::Zone;
@@ -119,8 +120,9 @@ impl Peers {
         lock(&self.access).clone()
     }
 
-    pub(crate) fn set_access(&self, source: Arc<dyn AccessSource>) {
+    pub(crate) fn publish_access(&self, source: Arc<dyn AccessSource>) {
         *lock(&self.access) = Some(source);
+        self.connected().into_iter().for_each(|peer| self.greet(peer));
     }
 
     /// Returns a peer's inter-node protocol version: 0 for release 0.5.0 and older, and for a peer that is not
@@ -139,7 +141,13 @@ impl Peers {
 
     /// Sends this node's greeting and asks for one in reply. If it is lost, one of the two nodes retries.
     pub(crate) fn greet(&self, peer: NodeId) {
-        self.link.try_send(peer, Class::Rpc, self.own_greeting().encode()).unwrap_or_default();
+        self.send(peer, Content::Greeting(self.own_greeting()));
+    }
+
+    /// Sends a message that needs no reply. It is lost if the link is down or has no room.
+    pub(crate) fn send(&self, peer: NodeId, content: Content) {
+        let frame = Envelope { number: 0, content }.encode();
+        self.link.try_send(peer, Class::Rpc, frame).unwrap_or_default();
     }
 
     pub(crate) fn is_up(&self, node: NodeId) -> bool {
@@ -160,7 +168,7 @@ impl Peers {
             extras.order_clock_ns = self.cx.database.order_clock_ns();
             extras.enabled = self.cx.database.features().names().map(str::to_owned).collect();
         }
-        if sierradb_io::mutant!(self.cx.io, greeting_drops_zones) {
+        if mutant!(self.cx.io, greeting_drops_zones) {
             greeting.zones.iter_mut().for_each(|zones| zones.table = None);
         }
         greeting
@@ -213,7 +221,7 @@ impl Peers {
         if users.is_none() {
             let mut greeting = self.own_greeting();
             greeting.extras.iter_mut().for_each(|extras| extras.wants_users = true);
-            self.link.try_send(peer, Class::Rpc, greeting.encode()).unwrap_or_default(); // the caller asks again
+            self.send(peer, Content::Greeting(greeting)); // the caller asks again
         }
         users.map(|Secret(users)| users)
     }

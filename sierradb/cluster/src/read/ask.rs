@@ -479,20 +479,18 @@ impl ReadRouter {
     pub(crate) fn serve_read(self: &Arc<Self>, id: CallId, question: Question) {
         let this = Arc::clone(self);
         let body = async move {
-            let found = match (&question, this.cx.database.bucket_count()) {
+            let mut caught_up = Ok(());
+            if matches!(question, Question::Event { .. }) {
                 // The event may be in any partition, so all local replicas must catch up.
-                (Question::Event { .. }, count) => {
-                    let mut caught_up = Ok(());
-                    for bucket_id in (0..count).filter(|id| this.replicas.handle(*id).is_some()) {
-                        caught_up = caught_up
-                            .and(this.catch_up_for_another(PartitionId::new(bucket_id)).await);
-                    }
-                    match caught_up {
-                        Ok(()) => this.find_within_budget(id.peer, question).await,
-                        Err(error) => Err(error),
-                    }
+                let buckets = 0..this.cx.database.bucket_count();
+                for bucket_id in buckets.filter(|id| this.replicas.handle(*id).is_some()) {
+                    let result = this.catch_up_for_another(PartitionId::new(bucket_id)).await;
+                    caught_up = caught_up.and(result);
                 }
-                _ => this.find_within_budget(id.peer, question).await,
+            }
+            let found = match caught_up {
+                Ok(()) => this.find_within_budget(id.peer, question).await,
+                Err(error) => Err(error),
             };
             let (found, slot) = found.unwrap_or_else(|error| match error {
                 // `NoSuchPartition` means that the bucket has just moved off this node.

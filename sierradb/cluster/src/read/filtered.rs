@@ -147,9 +147,7 @@ fn filter(batch: &EventBatch, search: &Search, range: ReadRange) -> Matches {
 
 #[cfg(test)]
 mod tests {
-    use bytes::Bytes;
     use sierradb::{EventRecord, Selector};
-    use uuid::Uuid;
 
     use super::*;
 
@@ -157,18 +155,8 @@ mod tests {
     /// position and `has_more`.
     fn found(range: ReadRange, has_more: bool) -> (Vec<u64>, u64, bool) {
         let event = |partition_sequence: u64| EventRecord {
-            event_id: Uuid::nil(),
-            partition_key: Uuid::nil(),
-            partition_id: PartitionId::new(0),
-            transaction_id: Uuid::nil(),
-            partition_sequence,
-            stream_version: 0,
-            timestamp_ns: 0,
-            stream_id: "order-1".into(),
             event_name: if partition_sequence.is_multiple_of(3) { "Paid" } else { "Seen" }.into(),
-            metadata: Bytes::new(),
-            payload: Bytes::new(),
-            extensions: Bytes::new(),
+            ..crate::read::pieces::tests::event(partition_sequence)
         };
         let batch = EventBatch { events: (10..20).map(event).collect(), has_more };
         let matches = filter(&batch, &Search::new(Selector::new().name("Paid")), range);

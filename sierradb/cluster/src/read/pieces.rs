@@ -60,7 +60,7 @@ pub(crate) async fn read<F: Future<Output = Result<EventBatch, ReadError>>>(
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use std::time::Duration;
 
     use sierradb_io::sim::{SimConfig, run_with};
@@ -71,7 +71,7 @@ mod tests {
 
     use super::*;
 
-    fn event(partition_sequence: u64) -> EventRecord {
+    pub(crate) fn event(partition_sequence: u64) -> EventRecord {
         EventRecord {
             event_id: Uuid::nil(),
             partition_key: Uuid::nil(),

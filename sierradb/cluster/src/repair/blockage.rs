@@ -43,13 +43,8 @@ impl Repairs {
                 bucket_id,
                 place.map(|place| format!("node {node} cannot read its log: {place}. {remedy}")),
             );
-            if self
-                .cx
-                .io
-                .timeout(REPORT_AGAIN, handle.until(|status| !status.is_blocked))
-                .await
-                .is_some()
-            {
+            let unblocked = handle.until(|status| !status.is_blocked);
+            if self.cx.io.timeout(REPORT_AGAIN, unblocked).await.is_some() {
                 self.announce(bucket_id, None);
             }
         }

@@ -86,12 +86,8 @@ impl<'a> Remote<'a> {
             let answer = match repairs.ask_repair(node, call) {
                 Some(asked) => {
                     pending.push(asked);
-                    repairs
-                        .cx
-                        .io
-                        .timeout(wait, select_all(&mut pending))
-                        .await
-                        .map(|(it, ..)| it.ok())
+                    let reply = repairs.cx.io.timeout(wait, select_all(&mut pending)).await;
+                    reply.map(|(it, ..)| it.ok())
                 }
                 None => Some(None),
             };
@@ -248,16 +244,12 @@ impl Repairs {
         }
         let last = remote.last_index.load(Ordering::Relaxed);
         if last < committed {
-            let common = if last < FIRST_INDEX {
-                Comparison::Equal
-            } else {
-                logs.committed(last..=last).await
-            };
-            return Checked::Differs(if let Comparison::Differs(index) = common {
-                index
-            } else {
-                last + 1
-            });
+            if last >= FIRST_INDEX
+                && let Comparison::Differs(index) = logs.committed(last..=last).await
+            {
+                return Checked::Differs(index);
+            }
+            return Checked::Differs(last + 1);
         }
         match logs.uncommitted(committed + 1..=status.last_index).await {
             Comparison::Differs(index) => Checked::Differs(index),

@@ -42,19 +42,11 @@ impl Charter {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::topology::table::tests::table;
 
     #[test]
     fn the_cluster_id_encodes_the_key_rule() {
-        let charter = |id| Charter {
-            cluster: Uuid::from_u128(id),
-            identity: Uuid::nil(),
-            founders: 3,
-            factor: 3,
-            partition_count: 4,
-            bucket_count: 4,
-            segment_size_bytes: 1 << 20,
-            max_transaction_bytes: 1 << 10,
-        };
+        let charter = |id| Charter { cluster: Uuid::from_u128(id), ..table(3, 3).charter };
         assert_eq!(with_key_rule(7, KeyRule::WholeName), 7);
         for rule in [KeyRule::WholeName, KeyRule::Braces, KeyRule::Single] {
             assert_eq!(charter(with_key_rule(7, rule)).key_rule(), rule);
