@@ -25,7 +25,7 @@
 mod append;
 mod backup;
 mod base;
-#[doc(hidden)]
+#[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
 mod leadership;
 mod membership;

@@ -318,6 +318,7 @@ impl AppendRouter {
             }
         }
         let begun = self.begin_attempt(forwarded, leader)?;
+        #[cfg(feature = "recompute")]
         self.cx.io.recompute(|_| forwarded.place.recompute());
         (forwarded.was_sent, forwarded.looked_back) = (true, None);
         Some(begun)

@@ -11,6 +11,7 @@
 //! An append must not be retried once a later one is stored ([`look_back`](crate::append::look_back)). So the queue
 //! tracks the appends in each batch, and the partitions in which appends were stored.
 
+#[cfg(feature = "recompute")]
 mod recompute;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};

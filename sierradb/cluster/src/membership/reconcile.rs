@@ -185,6 +185,7 @@ impl Leading {
             },
         };
         let (verdict, is_planning) = (situation.verdict(), handle.status().planning.is_some());
+        #[cfg(feature = "recompute")]
         io.recompute(|_| situation.check(verdict));
         let stage = self.stage(look, members, verdict);
         let is_paused = table.is_paused && !mutant!(io, pause_ignored);

@@ -149,6 +149,7 @@ impl Registry {
     ) -> Option<Result<Table, AmendError>> {
         let change = |table: &Table| {
             let next = table.amended(amendment)?;
+            #[cfg(feature = "recompute")]
             self.cx
                 .io
                 .recompute(|_| next.iter().for_each(|next| table.check_amended(amendment, next)));

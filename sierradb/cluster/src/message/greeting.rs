@@ -116,6 +116,7 @@ impl Greeting {
     }
 
     /// Returns the greeting as release 0.5.0, which has protocol 0, reads and sends it.
+    #[cfg(any(test, feature = "fuzzing"))]
     pub(crate) fn without_extras(self) -> Self {
         Self { extras: None, zones: None, ..self }
     }

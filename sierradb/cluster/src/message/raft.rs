@@ -20,7 +20,7 @@ use raft::eraftpb::{Entry, Message, MessageType};
 use sierradb::replica::{EntryError, ReplicaEntry};
 
 use crate::base::limits::MAX_CONTEXT_BYTES;
-use crate::replica::log_storage::{into_raft, to_raft};
+use crate::replica::log_storage::into_raft;
 
 /// The size of an encoded Raft message's fixed header, which precedes the `context` field.
 const FIXED_BYTES: usize = 67;
@@ -182,6 +182,7 @@ fn take_entry(index: u64, bytes: &mut Bytes) -> Result<Entry, MessageError> {
 ///
 /// # Panics
 /// Panics if a message does not round-trip.
+#[cfg(any(test, feature = "fuzzing"))]
 pub(crate) fn count_messages(mut frame: Bytes) -> usize {
     let mut count = 0;
     while let Ok(Some((group, message))) = take(&mut frame) {
@@ -195,6 +196,7 @@ pub(crate) fn count_messages(mut frame: Bytes) -> usize {
 }
 
 /// Returns a frame with one `MsgAppend` that carries `entry`.
+#[cfg(any(test, feature = "fuzzing"))]
 pub(crate) fn append_frame(entry: &ReplicaEntry) -> Bytes {
     let message = Message {
         msg_type: MessageType::MsgAppend,
@@ -204,7 +206,7 @@ pub(crate) fn append_frame(entry: &ReplicaEntry) -> Bytes {
         log_term: entry.term,
         index: entry.index - 1,
         commit: entry.index - 1,
-        entries: vec![to_raft(entry)].into(),
+        entries: vec![into_raft(entry.clone())].into(),
         ..Message::default()
     };
     let mut frame = BytesMut::new();
@@ -246,7 +248,7 @@ mod tests {
     #[test]
     fn raft_messages_round_trip() {
         let mut append = message(MessageType::MsgAppend);
-        let entries = [6, 7].map(|index| to_raft(&ReplicaEntry::no_op(index, 3)));
+        let entries = [6, 7].map(|index| into_raft(ReplicaEntry::no_op(index, 3)));
         append.set_entries(entries.to_vec().into());
         let mut read = message(MessageType::MsgReadIndex);
         let context = std::mem::take(&mut read.context);

@@ -5,6 +5,7 @@
 //! refused with a specific reason, and the others continue without it. Greetings carry the table, so a node that was
 //! down learns about new members from those members.
 
+#[cfg(feature = "recompute")]
 mod recompute;
 
 use std::collections::BTreeMap;
@@ -58,6 +59,7 @@ impl Trust {
         record: Record,
         trusted: BTreeMap<NodeId, LinkEpoch>,
     ) -> Self {
+        #[cfg(feature = "recompute")]
         io.recompute(|_| record.table.iter().for_each(Table::check_wish));
         Self {
             io,
@@ -121,6 +123,7 @@ impl Trust {
         }
         let (mut next, mut trusted) = (self.record.clone(), self.trusted.clone());
         next.set_table(table.clone());
+        #[cfg(feature = "recompute")]
         self.io.recompute(|_| self.check_adopted(&next));
         trusted.retain(|node, _| {
             self.table().row(*node).is_some_and(|row| table.knows(*node, row.incarnation))
@@ -186,6 +189,7 @@ impl Trust {
             self.note(next).await?;
         }
         self.trusted.insert(peer, epoch);
+        #[cfg(feature = "recompute")]
         self.io.recompute(|_| self.check_heard(peer, greeting));
         Ok(greeting.boot)
     }

@@ -11,6 +11,7 @@
 //! - Heartbeats are never delayed. Any other message to that follower, such as a read confirmation or a leadership
 //!   transfer, is sent after the deferred entries.
 
+#[cfg(feature = "recompute")]
 mod recompute;
 
 use raft::eraftpb::MessageType;

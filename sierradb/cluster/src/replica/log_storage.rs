@@ -3,6 +3,7 @@
 //! Memory holds all unapplied entries, plus some applied ones for replicas that lag slightly. For older entries, the
 //! crate gets `LogTemporarilyUnavailable`, and asks again once the driver has read them.
 
+#[cfg(feature = "recompute")]
 mod recompute;
 
 use std::cell::RefCell;
@@ -211,7 +212,7 @@ fn size_of_entry(entry: &Entry) -> u64 {
 }
 
 /// Converts an entry to the `raft` crate's type.
-pub(crate) fn to_raft(entry: &ReplicaEntry) -> Entry {
+fn to_raft(entry: &ReplicaEntry) -> Entry {
     into_raft(entry.clone())
 }
 

@@ -15,6 +15,7 @@
 //!    term. By then, every entry of an earlier leader is either committed or gone.
 //! 5. A leader that steps down emits [`Effect::Follow`] before it applies any entry that another leader planned.
 
+#[cfg(feature = "recompute")]
 mod recompute;
 
 use std::collections::{BTreeMap, VecDeque};

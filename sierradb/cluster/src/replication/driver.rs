@@ -11,6 +11,7 @@
 //! - Effects are carried out in the order in which the replica produced them.
 //! - After a failed write or fsync, the driver stops, and the replica stays suspended until the node restarts.
 
+#[cfg(feature = "recompute")]
 mod recompute;
 
 use std::sync::Arc;
@@ -163,11 +164,13 @@ impl Driver {
         let mut next_tick = io.clock().now() + TICK;
         let mut tick = io.clock().sleep_until(next_tick);
         loop {
+            #[cfg(feature = "recompute")]
             io.recompute(|_| self.recompute());
             let event = self.next_event(&stop, &mut tick).await;
             match self.drop_erased(event) {
                 Event::Stop => break,
                 Event::Tick => {
+                    #[cfg(feature = "recompute")]
                     io.recompute(|_| self.replica.recompute_at_tick(self.handle.members()));
                     // Skip missed ticks, for example after the machine was suspended.
                     next_tick = (next_tick + TICK).max(io.clock().now());

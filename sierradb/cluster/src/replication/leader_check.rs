@@ -6,6 +6,7 @@
 //! not held back, so a comparison causes no election. A replica ignores a leader whose log differs, so a leader with
 //! the wrong history loses its majority.
 
+#[cfg(feature = "recompute")]
 mod recompute;
 
 use std::collections::BTreeSet;

@@ -1,6 +1,7 @@
 //! Readers that wait for the current commit index. One request to the leader serves all readers that arrived before it
 //! was sent. Several requests can be in flight, so that a reader need not wait for an earlier one to return.
 
+#[cfg(feature = "recompute")]
 mod recompute;
 
 use std::collections::VecDeque;

@@ -15,6 +15,7 @@
 //!
 //! A dead voter is replaced first. Until then, no live voter is removed and no successor of one is promoted.
 
+#[cfg(feature = "recompute")]
 mod recompute;
 
 use std::cmp::Reverse;

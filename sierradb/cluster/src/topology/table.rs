@@ -4,6 +4,7 @@
 //! their [record](crate::peers::record) and send it to their peers. The table lists the trusted directories and the *target*
 //! placement. Each bucket's own log defines its actual members.
 
+#[cfg(feature = "recompute")]
 mod recompute;
 
 use std::collections::BTreeSet;
