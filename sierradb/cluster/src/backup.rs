@@ -3,7 +3,7 @@
 //! The committed events of all buckets are counted twice. If both counts agree, they are a consistent snapshot: an
 //! event in the first count was sent before the second count began, so everything acknowledged before that event is in
 //! the second. This does not depend on leaders or clocks. To make the counts agree under load, all nodes are asked to
-//! [hold](crate::append::gate) new appends meanwhile.
+//! [hold](crate::append::pause) new appends meanwhile.
 
 use std::sync::Arc;
 
@@ -17,7 +17,7 @@ use crate::base::context::NodeContext;
 use crate::base::limits::{HOLD_TIMEOUT, HOLDS};
 use crate::message::rpc::Content;
 use crate::peers::state::Peers;
-use crate::read::ask::ReadRouter;
+use crate::read::router::ReadRouter;
 use crate::replication::replicas::Replicas;
 
 /// A guard that reopens the append gates of all nodes when dropped.

@@ -1,13 +1,13 @@
 //! Entry points to the codecs for fuzzers and the simulator. Not part of the stable API.
 
-mod record;
+mod cluster_file;
 
 use bytes::Bytes;
 use sierradb::codecs::replica_entry;
 use sierradb::{EventDraft, EventName, ExpectedVersion, IdOrigin, StreamId, Transaction};
 use uuid::Uuid;
 
-pub use record::{decode_record, decode_table, decode_welcome};
+pub use cluster_file::{decode_record, decode_table, decode_welcome};
 
 use crate::message::raft::{append_frame, count_messages};
 use crate::message::read::Question;

@@ -3,7 +3,7 @@
 //! One task handles each [batch](crate::append::batch). If this node is the leader, an attempt plans the appends
 //! locally; otherwise it is a request to the leader, which [`answer`] handles. An attempt can end with an unknown
 //! outcome, because the leader was deposed or cannot be reached. The task then [asks the current
-//! leader](crate::append::look_back) what is stored, and retries with the same event ids. That leader either has the
+//! leader](crate::append::retry_check) what is stored, and retries with the same event ids. That leader either has the
 //! append in its log and returns the original result, or the earlier attempt can never be stored.
 //!
 //! # Invariants
@@ -24,11 +24,11 @@ use sierradb_io::{Fut, Mono, NodeId, TaskName, mutant, site};
 use tokio::sync::oneshot;
 
 use super::batch::{Answer, Answers, AppendBatch};
-use super::gate::Gate;
+use super::pause::Gate;
 use super::queue::{AppendQueue, QueueSlot};
 use crate::base::context::NodeContext;
 use crate::base::limits::{CALL_TIMEOUT, LEADER_WAIT};
-use crate::leadership::leaders::Leaders;
+use crate::leadership::lookup::Leaders;
 use crate::message::rpc::{Appended, Content, Refused};
 use crate::message::transactions::{self, DraftError};
 use crate::peers::calls::CallId;

@@ -1,8 +1,8 @@
 //! Carries appends from the node that received them to the leader of their bucket.
 //!
 //! Appends that start together for one bucket form a [`batch`]. Batches wait in the bucket's [`queue`], and [`forward`]
-//! sends each one and retries it until its deadline. Before a retry, [`look_back`] asks the leader which appends are
-//! already stored. [`gate`] holds new appends briefly while a backup takes its snapshot.
+//! sends each one and retries it until its deadline. Before a retry, [`retry_check`] asks the leader which appends are
+//! already stored. [`pause`] holds new appends briefly while a backup takes its snapshot.
 //!
 //! # Invariants
 //!
@@ -11,6 +11,6 @@
 
 mod batch;
 pub(crate) mod forward;
-pub(crate) mod gate;
-mod look_back;
+pub(crate) mod pause;
 mod queue;
+mod retry_check;

@@ -8,7 +8,7 @@
 //! A link may lose one batch and deliver the next. Each batch therefore names its predecessor, and a leader that has
 //! not received the predecessor refuses it.
 //!
-//! An append must not be retried once a later one is stored ([`look_back`](crate::append::look_back)). So the queue
+//! An append must not be retried once a later one is stored ([`retry_check`](crate::append::retry_check)). So the queue
 //! tracks the appends in each batch, and the partitions in which appends were stored.
 
 #[cfg(feature = "recompute")]

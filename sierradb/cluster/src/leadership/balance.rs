@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use sierradb_io::{Mono, NodeId, site};
 
-use super::leaders::Leaders;
+use super::lookup::Leaders;
 use crate::base::limits::{BALANCE_AFTER, BALANCE_AFTER_MAX, BALANCE_LOOK, CALL_TIMEOUT};
 use crate::replication::handle::ReplicaHandle;
 

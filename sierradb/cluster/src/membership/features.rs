@@ -28,9 +28,9 @@ use crate::message::greeting::Greeting;
 use crate::message::rpc::Content;
 use crate::peers::state::Peers;
 use crate::peers::trust::{FEATURE_UNSUPPORTED, NOT_NOTED};
-use crate::read::ask::ReadRouter;
 use crate::read::local::ReadMode;
-use crate::topology::table::Row;
+use crate::read::router::ReadRouter;
+use crate::topology::node_table::Row;
 
 /// Why a feature could not be enabled.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]

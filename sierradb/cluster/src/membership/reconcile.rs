@@ -1,4 +1,4 @@
-//! The task that takes the [next step](crate::topology::plan) for each bucket that this node leads, and reports the state of the
+//! The task that takes the [next step](crate::topology::move_plan) for each bucket that this node leads, and reports the state of the
 //! local replicas to all nodes. Nodes without a replica of a bucket learn its leader from these reports.
 
 use std::collections::BTreeMap;
@@ -12,17 +12,17 @@ use sierradb_io::{LinkEpoch, Mono, NodeId, mutant, mutant_flag, site};
 use crate::base::context::NodeContext;
 use crate::base::ids::{index_of, node_of};
 use crate::base::limits::{RECONCILE_LOOK, REPORT_AGAIN};
-use crate::leadership::leaders::Leaders;
+use crate::leadership::lookup::Leaders;
 use crate::message::report::{Held, Lead, Movement, Report, Stage};
 use crate::message::rpc::Content;
 use crate::peers::calls::CallId;
-use crate::peers::gossip::Reports;
+use crate::peers::reports::Reports;
 use crate::peers::state::Peers;
 use crate::replica::{Progress, Proposal};
 use crate::replication::handle::ReplicaHandle;
 use crate::replication::replicas::Replicas;
-use crate::topology::plan::{Bugs, Situation, Step, Verdict};
-use crate::topology::table::{Layout, NodeState};
+use crate::topology::move_plan::{Bugs, Situation, Step, Verdict};
+use crate::topology::node_table::{Layout, NodeState};
 
 /// The state of a bucket that this node leads, for one term.
 #[derive(Default)]

@@ -7,9 +7,9 @@ use serde::{Deserialize, Serialize};
 use sierradb::Features;
 use uuid::Uuid;
 
-use super::access::{Access, Secret};
+use super::auth_settings::{Access, Secret};
 use super::rpc::{Content, Envelope, if_there};
-use crate::topology::table::Table;
+use crate::topology::node_table::Table;
 use crate::topology::zone::{Zone, Zones};
 
 /// The inter-node protocol version, which determines the messages that a node understands. A release that adds a kind

@@ -9,7 +9,7 @@
 //! - Releases interoperate: new fields go at the end of a message, and new kinds of message are sent only to peers whose
 //!   greeting shows that they understand them.
 
-pub(crate) mod access;
+pub(crate) mod auth_settings;
 pub(crate) mod filter;
 pub(crate) mod greeting;
 pub(crate) mod raft;

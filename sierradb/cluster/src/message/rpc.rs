@@ -17,7 +17,7 @@ use super::filter::WireConditions;
 use super::greeting::Greeting;
 use super::read::{Question, ReadReply};
 use super::report::Report;
-use crate::topology::table::{AmendError, Amendment, Table};
+use crate::topology::node_table::{AmendError, Amendment, Table};
 use crate::topology::zone::Zones;
 
 /// A request, or the answer to one.

@@ -8,7 +8,7 @@ use sierradb_io::{Class, ClusterLink, LinkEvent, NodeId};
 use uuid::Uuid;
 
 use super::rpc::{Content, Envelope, if_there};
-use crate::topology::table::{Charter, NodeState, Table};
+use crate::topology::node_table::{Charter, NodeState, Table};
 
 /// The information that a new directory needs to join a cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -127,8 +127,8 @@ impl Welcome {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::topology::table::Amendment;
-    use crate::topology::table::tests::table;
+    use crate::topology::node_table::Amendment;
+    use crate::topology::node_table::tests::table;
     use crate::topology::zone::tests::zones;
 
     fn welcome(table: Table, incarnation: u128) -> Welcome {

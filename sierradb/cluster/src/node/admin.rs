@@ -9,7 +9,7 @@ use crate::base::ids::index_of;
 use crate::base::limits::{LEADER_WAIT, WAITING_TOLD};
 use crate::membership::features::EnableError;
 use crate::message::welcome::Welcome;
-use crate::topology::table::{AmendError, Amendment, NodeState};
+use crate::topology::node_table::{AmendError, Amendment, NodeState};
 
 impl Node {
     /// Transfers the leadership of a bucket to node `to`. Returns `true` once that node leads.

@@ -19,8 +19,8 @@ use crate::base::ids::index_of;
 use crate::base::limits::{GREET_AGAIN, WAITING_TOLD};
 use crate::message::greeting::{Greeting, NODE_ID_TAKEN, reachable_client_address};
 use crate::message::rpc::{Content, Envelope};
-use crate::peers::record::{Record, RecordError, identity_of};
-use crate::topology::table::{Charter, Row, Table};
+use crate::peers::cluster_file::{Record, RecordError, identity_of};
+use crate::topology::node_table::{Charter, Row, Table};
 
 /// Why a data directory cannot join the cluster.
 #[derive(Debug, thiserror::Error)]

@@ -17,10 +17,10 @@ use super::handle::Node;
 use crate::base::ids::index_of;
 use crate::base::limits::CALL_TIMEOUT;
 use crate::base::mutex::lock;
-use crate::leadership::handover::Coordinator;
+use crate::leadership::transfer::Coordinator;
 use crate::membership::features::EnableError;
 use crate::message::rpc::Content;
-use crate::topology::table::Row;
+use crate::topology::node_table::Row;
 
 impl Node {
     /// Sets the coordinator of this node.

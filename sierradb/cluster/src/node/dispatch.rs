@@ -23,8 +23,8 @@ use crate::message::rpc::{Content, Envelope, RepairCall};
 use crate::message::transactions::{take_all, take_conditional};
 use crate::peers::calls::CallId;
 use crate::peers::trust::{BOOT_WENT_BACK, NOT_NOTED, Trust};
-use crate::read::large::SMALL_REPLY_BYTES;
-use crate::topology::table::Row;
+use crate::read::large_replies::SMALL_REPLY_BYTES;
+use crate::topology::node_table::Row;
 
 impl Parts {
     /// Receives and dispatches link events until the node stops.

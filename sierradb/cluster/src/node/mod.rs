@@ -3,8 +3,8 @@
 //! [`start`] opens the data directory, which [`bootstrap`] makes a member if it is new. [`handle`] then creates the
 //! parts of the node and their tasks. Only this layer knows all parts.
 
-mod access;
 mod admin;
+mod auth_settings;
 pub(crate) mod bootstrap;
 mod coordinator;
 mod dispatch;

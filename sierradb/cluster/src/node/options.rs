@@ -10,8 +10,8 @@ use uuid::Uuid;
 use crate::base::limits::{DEFAULT_COPY_BYTES_PER_SECOND, DEFAULT_REPLACE_AFTER};
 use crate::message::greeting::{Extras, Greeting, PROTOCOL, Sequel, ZoneTrailer};
 use crate::message::welcome::Welcome;
-use crate::peers::record::{Record, new_name};
-use crate::topology::table::Charter;
+use crate::peers::cluster_file::{Record, new_name};
+use crate::topology::node_table::Charter;
 use crate::topology::zone::Zone;
 
 /// The configuration of a node.
@@ -134,7 +134,7 @@ mod tests {
     use sierradb_io::NodeId;
 
     use super::*;
-    use crate::topology::table::tests::table;
+    use crate::topology::node_table::tests::table;
     use crate::topology::zone::tests::zones;
 
     #[test]

@@ -16,9 +16,9 @@ use super::bootstrap::{Applicant, JoinError, first_table, note_met};
 use super::handle::Node;
 use super::options::{Beginning, NodeOptions};
 use crate::base::ids::index_of;
-use crate::peers::record::{Record, new_name};
+use crate::peers::cluster_file::{Record, new_name};
 use crate::peers::trust::Trust;
-use crate::topology::table::{Charter, Table};
+use crate::topology::node_table::{Charter, Table};
 
 /// The cluster membership that is recorded in a data directory.
 #[derive(Debug, Clone)]

@@ -13,9 +13,9 @@ use crate::base::ids::node_of;
 use crate::base::limits::CALL_TIMEOUT;
 use crate::message::report::{CopyBytes, Movement, Stage};
 use crate::message::rpc::Content;
-use crate::peers::gossip::Leader;
+use crate::peers::reports::Leader;
 use crate::peers::state::NodeView;
-use crate::topology::table::Charter;
+use crate::topology::node_table::Charter;
 use crate::topology::zone::Zone;
 
 /// A bucket and its replicas.

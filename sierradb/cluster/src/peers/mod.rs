@@ -10,7 +10,7 @@
 //! - Any request or reply may be lost, so callers wait with a timeout.
 
 pub(crate) mod calls;
-pub(crate) mod gossip;
-pub(crate) mod record;
+pub(crate) mod cluster_file;
+pub(crate) mod reports;
 pub(crate) mod state;
 pub(crate) mod trust;

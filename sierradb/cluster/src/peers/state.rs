@@ -7,16 +7,16 @@ use sierradb_io::{Class, ClusterLink, NodeId, mutant};
 use uuid::Uuid;
 
 use super::calls::Calls;
-use super::gossip::{Gossip, Reports};
+use super::reports::{Gossip, Reports};
 use super::trust::Trust;
 use crate::base::context::NodeContext;
 use crate::base::ids::index_of;
 use crate::base::mutex::lock;
-use crate::message::access::{AccessSource, PeerAccess, Secret};
+use crate::message::auth_settings::{AccessSource, PeerAccess, Secret};
 use crate::message::greeting::{Greeting, reachable_client_address};
 use crate::message::rpc::{Content, Envelope};
 use crate::message::welcome::{Details, Welcome};
-use crate::topology::table::{Layout, NodeState, Row, Table};
+use crate::topology::node_table::{Layout, NodeState, Row, Table};
 use crate::topology::zone::Zone;
 
 /// The status of a cluster member, as seen by the local node.

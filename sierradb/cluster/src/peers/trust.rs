@@ -1,4 +1,4 @@
-//! Decides which peers to trust: a peer must have the directory that the [table](crate::topology::table) lists, the key that it
+//! Decides which peers to trust: a peer must have the directory that the [table](crate::topology::node_table) lists, the key that it
 //! first presented, and no sign of a rollback.
 //!
 //! A node with a different directory, or an older copy of its own, has lost votes and acknowledged entries. It is
@@ -13,11 +13,11 @@ use std::path::PathBuf;
 
 use sierradb_io::{ClusterLink, Io, LinkEpoch, Mono, NodeId, Proof, mutant};
 
-use super::record::{Member, Record};
+use super::cluster_file::{Member, Record};
 use crate::base::ids::index_of;
 use crate::base::limits::NOTE_AGAIN;
 use crate::message::greeting::{Greeting, NODE_ID_TAKEN};
-use crate::topology::table::Table;
+use crate::topology::node_table::Table;
 
 /// The reason for refusing a peer temporarily, when this node could not yet save the details from the peer's greeting.
 pub(crate) const NOT_NOTED: &str = "NOT_NOTED";
@@ -299,8 +299,8 @@ mod tests {
 
     use super::*;
     use crate::message::greeting::Sequel;
-    use crate::topology::table::Amendment;
-    use crate::topology::table::tests::table;
+    use crate::topology::node_table::Amendment;
+    use crate::topology::node_table::tests::table;
 
     /// A link that never delivers anything.
     struct NoLink;

@@ -10,8 +10,8 @@ use sierradb::{
 };
 use sierradb_io::site;
 
-use super::ask::{ReadRouter, nowhere};
 use super::local::ReadMode;
+use super::router::{ReadRouter, nowhere};
 use crate::base::knobs::{UNFILTERED_BYTES, UNFILTERED_EVENTS};
 use crate::base::limits::{READ_WITHIN, SLOW_SEARCH_EVENTS};
 use crate::message::filter::WireSearch;
@@ -156,7 +156,7 @@ mod tests {
     fn found(range: ReadRange, has_more: bool) -> (Vec<u64>, u64, bool) {
         let event = |partition_sequence: u64| EventRecord {
             event_name: if partition_sequence.is_multiple_of(3) { "Paid" } else { "Seen" }.into(),
-            ..crate::read::pieces::tests::event(partition_sequence)
+            ..crate::read::chunks::tests::event(partition_sequence)
         };
         let batch = EventBatch { events: (10..20).map(event).collect(), has_more };
         let matches = filter(&batch, &Search::new(Selector::new().name("Paid")), range);

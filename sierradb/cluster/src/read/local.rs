@@ -14,7 +14,7 @@ use std::sync::Arc;
 use sierradb::{PartitionId, ReadError};
 use sierradb_io::{mutant, site};
 
-use super::ask::ReadRouter;
+use super::router::ReadRouter;
 use crate::base::context::NodeContext;
 use crate::base::limits::{LOCAL_READ_AGE, LOCAL_READ_RENEWAL};
 use crate::replication::handle::ReplicaHandle;

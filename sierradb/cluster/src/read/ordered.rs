@@ -13,7 +13,7 @@ use futures_util::future::try_join_all;
 use sierradb::{ClosedBucket, Horizon, PartitionId, ReadError, ReadRange, TimedEvent};
 use sierradb_io::{NodeId, site};
 
-use super::ask::{ReadRouter, nowhere};
+use super::router::{ReadRouter, nowhere};
 use crate::base::limits::LEADER_WAIT;
 use crate::message::read::{Question, ReadReply};
 use crate::message::rpc::Content;

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 use sierradb_io::{Mono, NodeId};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use super::large::LARGE_REPLIES_PER_PEER;
+use super::large_replies::LARGE_REPLIES_PER_PEER;
 use crate::base::knobs::{OPEN_READS_PER_BUCKET, OPEN_READS_PER_PEER};
 use crate::base::mutex::lock;
 

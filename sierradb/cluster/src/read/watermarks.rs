@@ -10,8 +10,8 @@ use sierradb::PartitionId;
 use sierradb_io::{NodeId, mutant, site};
 use tokio::sync::Notify;
 
-use super::ask::ReadRouter;
-use super::demand::{Demand, DemandGuard};
+use super::reader_count::{Demand, DemandGuard};
+use super::router::ReadRouter;
 use crate::base::context::NodeContext;
 use crate::base::limits::{LEADER_WAIT, WATCH_TIMEOUT};
 use crate::message::rpc::Content;

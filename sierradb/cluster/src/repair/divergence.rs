@@ -2,7 +2,7 @@
 //!
 //! Consensus never produces such a replica. Copies of data directories do, when both the copy and the original have run.
 //!
-//! 1. A replica [compares](super::compare) its log with that of each new leader [before it accepts
+//! 1. A replica [compares](super::compare_logs) its log with that of each new leader [before it accepts
 //!    entries](crate::replication::leader_check), and again after the scrub has read a segment.
 //! 2. If they differ, the replica is *disputed*: it logs an error, ignores that leader and serves no reads.
 //! 3. If that leader proves that a majority follows it, the replica's files are set aside. The leader then finds the replica
@@ -16,7 +16,7 @@ use sierradb::PartitionId;
 use sierradb::replica::Fingerprint;
 use sierradb_io::{Io, Mono, NodeId, mutant, site};
 
-use super::compare::{Comparison, Fingerprints, Pair};
+use super::compare_logs::{Comparison, Fingerprints, Pair};
 use super::tasks::Repairs;
 use crate::base::ids::{index_of, node_of};
 use crate::base::knobs::COMPARED_ENTRIES;

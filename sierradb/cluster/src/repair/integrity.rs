@@ -1,4 +1,4 @@
-//! Reads every entry that a [recovery](super::new_quorum) keeps, and finds an intact copy of each corrupt one.
+//! Reads every entry that a [recovery](super::quorum_recovery) keeps, and finds an intact copy of each corrupt one.
 //!
 //! The same code runs twice: first without writing, so that a recovery is refused before it has changed anything.
 
@@ -6,8 +6,8 @@ use std::path::PathBuf;
 
 use sierradb::replica::{LogStart, Mender, ReplicaEntry, ReplicaLog};
 
-use super::inputs::{Input, term_of};
-use super::new_quorum::RecoveryError;
+use super::quorum_recovery::RecoveryError;
+use super::recovery_input::{Input, term_of};
 use crate::base::knobs::FETCH_BYTES;
 
 /// The corruption in the directory that is recovered, with one item for each segment that has any.

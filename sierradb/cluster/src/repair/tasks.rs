@@ -9,10 +9,10 @@ use sierradb::replica::{LogStart, Standing};
 use sierradb_io::{Mono, NodeId, site};
 
 use super::divergence::Verified;
-use super::history::History;
+use super::history_file::History;
 use crate::base::context::NodeContext;
 use crate::base::limits::MEND_AGAIN;
-use crate::leadership::leaders::Leaders;
+use crate::leadership::lookup::Leaders;
 use crate::message::rpc::{Content, RepairCall};
 use crate::peers::calls::Reply;
 use crate::peers::state::Peers;

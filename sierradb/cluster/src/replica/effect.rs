@@ -3,7 +3,7 @@
 use raft::eraftpb::{Message, MessageType};
 use sierradb::replica::{Membership, Order, ReplicaEntry};
 
-use super::change::Proposal;
+use super::member_change::Proposal;
 use crate::replica::log_storage::Wanted;
 
 /// An input to the replica state machine.

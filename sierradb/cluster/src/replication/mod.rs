@@ -2,7 +2,7 @@
 //!
 //! One [`driver`] task runs each replica, and the rest of the node reaches it through a [`handle`]; [`replicas`] holds
 //! the handles of all buckets. [`log_storage`] presents the log to the `raft` crate, and [`fetches`] reads older entries
-//! from disk. [`pace`] decides when a leader sends the next round, and [`turn`] limits how many leaders do so at once.
+//! from disk. [`pacing`] decides when a leader sends the next round, and [`write_permit`] limits how many leaders do so at once.
 //! [`leader_check`] holds back a new leader's entries until the two logs have been compared.
 //!
 //! # Invariant
@@ -15,7 +15,7 @@ mod freshness;
 pub(crate) mod handle;
 pub(crate) mod leader_check;
 mod outbox;
-pub(crate) mod pace;
+pub(crate) mod pacing;
 mod read_index;
 pub(crate) mod replicas;
-pub(crate) mod turn;
+pub(crate) mod write_permit;

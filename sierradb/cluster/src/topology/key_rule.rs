@@ -11,7 +11,7 @@
 use sierradb::{Database, KeyRule};
 use uuid::Uuid;
 
-use super::table::Charter;
+use super::node_table::Charter;
 
 /// The prefixes that mark the key rule in the id of a cluster. Other cluster ids are random or hashes, so they have a
 /// given prefix with a probability of 2^-48.
@@ -42,7 +42,7 @@ impl Charter {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::topology::table::tests::table;
+    use crate::topology::node_table::tests::table;
 
     #[test]
     fn the_cluster_id_encodes_the_key_rule() {

@@ -69,7 +69,7 @@ fn the_placement_score_matches_a_pinned_value() {
 /// Each founder computes this placement itself, so all releases must agree on it.
 #[test]
 fn the_initial_placement_matches_a_pinned_value() {
-    let mut charter = crate::topology::table::tests::table(5, 3).charter;
+    let mut charter = crate::topology::node_table::tests::table(5, 3).charter;
     (charter.cluster, charter.bucket_count) = (Uuid::from_u64_pair(7, 7), 16);
     let holders = charter.first_holders();
     let digits = holders.iter().map(|nodes| nodes.iter().map(|it| it.0.to_string()).collect());

@@ -9,8 +9,8 @@ use std::sync::Arc;
 use sierradb::{EventVisitor, Feature, PartitionId, ReadError, ReadRange, Subject, Visited};
 use sierradb_io::mutant;
 
-use super::ask::ReadRouter;
 use super::local::ReadMode;
+use super::router::ReadRouter;
 use crate::message::read::Question;
 
 impl ReadRouter {

@@ -1,11 +1,11 @@
-//! The methods of [`Node`] that exchange [authentication settings](crate::message::access) with its peers.
+//! The methods of [`Node`] that exchange [authentication settings](crate::message::auth_settings) with its peers.
 
 use std::sync::Arc;
 
 use sierradb_io::NodeId;
 
 use super::handle::Node;
-use crate::message::access::{Access, AccessSource, PeerAccess};
+use crate::message::auth_settings::{Access, AccessSource, PeerAccess};
 
 impl Node {
     /// Publishes this node's authentication settings to its peers, now and in later greetings. The server calls it

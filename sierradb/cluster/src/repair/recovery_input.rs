@@ -1,4 +1,4 @@
-//! The data directories that a [recovery](super::new_quorum) reads: opens them, refuses those that cannot be combined, and
+//! The data directories that a [recovery](super::quorum_recovery) reads: opens them, refuses those that cannot be combined, and
 //! warns of those that the cluster would not have accepted.
 
 use std::collections::BTreeMap;
@@ -8,10 +8,10 @@ use sierradb::replica::{LogStart, Members, ReplicaLog, Standing};
 use sierradb::{Database, DatabaseOptions, OpenError, VerifyDepth, VerifyOptions, verify};
 use sierradb_io::{Io, NodeId};
 
-use super::compare::{Comparison, Pair};
-use super::new_quorum::RecoveryError;
+use super::compare_logs::{Comparison, Pair};
+use super::quorum_recovery::RecoveryError;
 use crate::base::ids::{index_of, node_of};
-use crate::peers::record::Record;
+use crate::peers::cluster_file::Record;
 
 /// An open data directory of a node that is stopped.
 pub(super) struct Input {

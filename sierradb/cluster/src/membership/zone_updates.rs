@@ -13,10 +13,10 @@ use sierradb::Feature;
 use sierradb_io::mutant;
 
 use super::features::EnableError;
-use super::registry::Registry;
+use super::table_manager::Registry;
 use crate::base::limits::{AMEND_TIMEOUT, CALL_TIMEOUT};
 use crate::read::local::ReadMode;
-use crate::topology::table::{AmendError, Row, Table};
+use crate::topology::node_table::{AmendError, Row, Table};
 use crate::topology::zone::Zones;
 
 /// Why the zones could not be recorded.

@@ -11,7 +11,7 @@ use sierradb::{ReadError, ReadRange};
 use sierradb_io::{Mono, NodeId};
 use tokio::sync::OwnedSemaphorePermit;
 
-use super::ask::ReadRouter;
+use super::router::ReadRouter;
 use crate::message::read::{Question, ReadReply};
 
 /// A reply with more bytes of events needs a slot.

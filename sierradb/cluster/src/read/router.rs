@@ -12,15 +12,15 @@ use sierradb_io::{NodeId, mutant, site};
 use tokio::sync::oneshot;
 use uuid::Uuid;
 
-use super::demand::Demand;
-use super::large::SMALL_REPLY_BYTES;
+use super::large_replies::SMALL_REPLY_BYTES;
 use super::local::ReadMode;
 use super::permits::ReadPermits;
+use super::reader_count::Demand;
 use super::watermarks::Watched;
-use super::{filtered, pieces};
+use super::{chunks, filtered};
 use crate::base::context::NodeContext;
 use crate::base::limits::{CALL_TIMEOUT, LEADER_WAIT};
-use crate::leadership::leaders::Leaders;
+use crate::leadership::lookup::Leaders;
 use crate::message::read::{Question, ReadReply};
 use crate::message::rpc::Content;
 use crate::peers::calls::CallId;
@@ -439,14 +439,14 @@ impl ReadRouter {
                 self.catch_up_for_another(partition).await?;
                 let stream = stream(stream_id)?;
                 let read = |range| database.read_stream(partition, &stream, range);
-                pieces::read(&self.cx.io, range.into(), |it| it.stream_version, read).await?.into()
+                chunks::read(&self.cx.io, range.into(), |it| it.stream_version, read).await?.into()
             }
             Question::Partition { partition, range }
             | Question::WithTrimmed { partition, stream_id: None, range } => {
                 let partition = PartitionId::new(partition);
                 self.catch_up_for_another(partition).await?;
                 let read = |range| database.read_partition(partition, range);
-                pieces::read(&self.cx.io, range.into(), |it| it.partition_sequence, read)
+                chunks::read(&self.cx.io, range.into(), |it| it.partition_sequence, read)
                     .await?
                     .into()
             }

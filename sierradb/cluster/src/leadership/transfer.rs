@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use sierradb_io::{Fut, NodeId, mutant};
 
-use super::leaders::Leaders;
+use super::lookup::Leaders;
 use crate::base::ids::node_of;
 use crate::base::limits::{
     HANDOVER_TIMEOUT, LEADER_WAIT, PREPARE_TRANSFER_TIMEOUT, TRANSFER_TIMEOUT,

@@ -25,11 +25,11 @@ use raft::{Config, NO_LIMIT, RawNode, ReadOnlyOption, StateRole};
 use sierradb::replica::{LogStart, Membership, Order, ReplicaEntry};
 use sierradb_io::MutantFlag;
 
-use super::change::Proposal;
 use super::effect::{Effect, Input};
 use super::election::ElectionSlots;
-use super::library_log::library_log;
 use super::log_storage::{LogStorage, from_raft, into_raft, limited};
+use super::member_change::Proposal;
+use super::raft_logger::library_log;
 use crate::base::knobs::{
     MAX_HELD, MAX_INFLIGHT_MESSAGES, MAX_MESSAGE_BYTES, MAX_UNSTORED, MAX_UNSTORED_BYTES,
 };

@@ -10,7 +10,7 @@ use futures_util::future::try_join_all;
 use sierradb::{EventBatch, EventPlace, EventRecord, PartitionId, ReadError};
 use uuid::Uuid;
 
-use super::ask::ReadRouter;
+use super::router::ReadRouter;
 use crate::message::read::Question;
 
 impl ReadRouter {

@@ -15,7 +15,7 @@ use raft::{INVALID_ID, StateRole};
 use sierradb::replica::{Membership, ReplicaEntry};
 
 use super::effect::Effect;
-use super::step::Replica;
+use super::state_machine::Replica;
 use crate::base::knobs::{LEARNER_INFLIGHT_MESSAGES, MAX_INFLIGHT_MESSAGES};
 use crate::base::limits::SILENT_TICKS;
 use crate::replica::log_storage::from_raft;

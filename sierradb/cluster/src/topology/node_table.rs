@@ -1,7 +1,7 @@
 //! The table of a cluster's nodes, and how operators and the leader of bucket 0 amend it.
 //!
 //! Each version is stored in full in one entry of bucket 0, so all nodes agree on their order. Nodes keep a copy in
-//! their [record](crate::peers::record) and send it to their peers. The table lists the trusted directories and the *target*
+//! their [record](crate::peers::cluster_file) and send it to their peers. The table lists the trusted directories and the *target*
 //! placement. Each bucket's own log defines its actual members.
 
 #[cfg(feature = "recompute")]
@@ -15,8 +15,8 @@ use uuid::Uuid;
 
 use super::placement::place;
 use super::rebalance::{Holders, rebalance};
-use super::spread::spread;
 use super::zone::{Zone, Zones};
+use super::zone_placement::spread;
 use crate::base::ids::index_of;
 use crate::base::limits::MAX_NODE;
 

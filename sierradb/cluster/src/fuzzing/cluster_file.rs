@@ -4,8 +4,8 @@ use sierradb_io::NodeId;
 use uuid::Uuid;
 
 use crate::message::welcome::Welcome;
-use crate::peers::record::Record;
-use crate::topology::table::{Amendment, NodeState, Table};
+use crate::peers::cluster_file::Record;
+use crate::topology::node_table::{Amendment, NodeState, Table};
 
 /// Replica placement is checked only for node tables with at most this many founding nodes and this many buckets,
 /// because computing it takes time proportional to nodes times buckets.

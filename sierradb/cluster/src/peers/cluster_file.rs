@@ -14,7 +14,7 @@ use tokio::sync::oneshot;
 use uuid::Uuid;
 
 use crate::base::limits::REMEMBERED_LIVES;
-use crate::topology::table::Table;
+use crate::topology::node_table::Table;
 use crate::topology::zone::Zones;
 
 /// File name inside the data directory.
@@ -274,7 +274,7 @@ mod tests {
     #[test]
     fn a_record_round_trips_and_corruption_is_detected() {
         let mut record = Record::fresh(NodeId(1), Uuid::from_u128(1));
-        record.set_table(crate::topology::table::tests::table(3, 3));
+        record.set_table(crate::topology::node_table::tests::table(3, 3));
         let member = record.member(NodeId(2)).unwrap();
         (member.boot, member.address) = (7, "/ip4/10.0.0.2/tcp/9191".to_owned());
         let bytes = record.encode();
@@ -301,7 +301,7 @@ mod tests {
     #[test]
     fn a_cluster_file_with_a_newer_format_version_is_refused() {
         let mut record = Record::fresh(NodeId(1), Uuid::from_u128(1));
-        record.set_table(crate::topology::table::tests::table(3, 3));
+        record.set_table(crate::topology::node_table::tests::table(3, 3));
         record.format = 3;
         let error = Record::decode(&record.encode()).unwrap_err();
         assert_eq!(error, "it has format 3, this version reads 1 and 2");

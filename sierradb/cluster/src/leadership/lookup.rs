@@ -10,7 +10,7 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use sierradb_io::NodeId;
 
-use super::handover::Coordinator;
+use super::transfer::Coordinator;
 use crate::base::context::NodeContext;
 use crate::base::ids::node_of;
 use crate::base::limits::{CALL_TIMEOUT, LEADER_POLL_INTERVAL, LEADER_WAIT};

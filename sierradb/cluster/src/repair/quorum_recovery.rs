@@ -4,7 +4,7 @@
 //! For each bucket, the most advanced log is taken whole: its last entries may have been acknowledged although no copy here
 //! knows it. Every entry that is kept is [verified](super::integrity) first. The result is a new database, as after a restore:
 //! it has a new id and a file `history`, and no node of the old cluster can meet it. While this is in progress, the
-//! [record](crate::peers::record) says so, and no server starts there.
+//! [record](crate::peers::cluster_file) says so, and no server starts there.
 
 use std::path::{Path, PathBuf};
 
@@ -15,11 +15,11 @@ use sierradb::{Feature, OpenError, PartitionId, ReadError, VerifyError};
 use sierradb_io::{DiskError, Io, mutant};
 use uuid::Uuid;
 
-use super::inputs::{Input, term_of};
 use super::integrity::{
     Corruption, Integrity, Meter, RecoveryProgress, Scanned, fetch_committed, scan_segment,
 };
-use crate::peers::record::{Record, RecordError};
+use super::recovery_input::{Input, term_of};
+use crate::peers::cluster_file::{Record, RecordError};
 
 /// Why a recovery failed or did not finish.
 #[derive(Debug, thiserror::Error)]

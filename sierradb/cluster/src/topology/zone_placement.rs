@@ -12,9 +12,9 @@ use std::collections::BTreeMap;
 use sierradb_io::NodeId;
 use uuid::Uuid;
 
+use super::node_table::Charter;
 use super::placement::score;
 use super::rebalance::Holders;
-use super::table::Charter;
 use super::zone::Zones;
 
 /// The state of one computation.

@@ -10,13 +10,13 @@ use sierradb::note::NoteStream;
 use sierradb::{AppendError, ReadError, ReadRange};
 use sierradb_io::site;
 
-use super::hosting::ReplicaHost;
 use super::reconcile::Reconciler;
+use super::replica_host::ReplicaHost;
 use crate::base::ids::node_of;
 use crate::base::knobs::PREVIEW_NOTES;
 use crate::base::limits::PREVIEW_INTERVAL;
 use crate::message::report::DiskTrouble;
-use crate::peers::gossip::Reports;
+use crate::peers::reports::Reports;
 use crate::read::local::ReadMode;
 use crate::replication::handle::ReplicaHandle;
 

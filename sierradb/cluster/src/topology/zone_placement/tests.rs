@@ -2,9 +2,9 @@ use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 
 use super::*;
-use crate::topology::table::NodeState::{Active, Draining, Joining, Leaving};
-use crate::topology::table::tests::table;
-use crate::topology::table::{Amendment, Table};
+use crate::topology::node_table::NodeState::{Active, Draining, Joining, Leaving};
+use crate::topology::node_table::tests::table;
+use crate::topology::node_table::{Amendment, Table};
 use crate::topology::zone::tests::zones;
 
 /// Returns the table of a new cluster whose nodes are in the zones that the letters name.

@@ -1,4 +1,4 @@
-//! Changes the node [table](crate::topology::table). Any node forwards a change to the leader of bucket 0, which appends it to
+//! Changes the node [table](crate::topology::node_table). Any node forwards a change to the leader of bucket 0, which appends it to
 //! its log. That leader also makes the automatic changes: it activates new and returning nodes, marks absent ones as
 //! gone, and forgets removed ones.
 
@@ -19,13 +19,13 @@ use crate::base::limits::{
     RECONCILE_LOOK,
 };
 use crate::base::mutex::lock;
-use crate::leadership::leaders::Leaders;
+use crate::leadership::lookup::Leaders;
 use crate::message::rpc::Content;
 use crate::peers::state::Peers;
 use crate::replica::Proposal;
 use crate::replication::replicas::Replicas;
-use crate::topology::plan::repeated;
-use crate::topology::table::{AmendError, Amendment, NodeState, Row, Table};
+use crate::topology::move_plan::repeated;
+use crate::topology::node_table::{AmendError, Amendment, NodeState, Row, Table};
 
 /// The bucket whose log stores the node table.
 const TABLE_BUCKET: u16 = 0;
