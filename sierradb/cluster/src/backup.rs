@@ -12,13 +12,13 @@ use sierradb::backup::{BackupError, Frames, LogPlace};
 use sierradb::{Feature, PartitionId, ReadError};
 use sierradb_io::{NodeId, mutant, site};
 
-use crate::append::forward::AppendRouter;
-use crate::base::context::NodeContext;
+use crate::append::AppendRouter;
+use crate::base::NodeContext;
 use crate::base::limits::{HOLD_TIMEOUT, HOLDS};
-use crate::message::rpc::Content;
-use crate::peers::state::Peers;
-use crate::read::router::ReadRouter;
-use crate::replication::replicas::Replicas;
+use crate::message::Content;
+use crate::peers::Peers;
+use crate::read::ReadRouter;
+use crate::replication::Replicas;
 
 /// A guard that reopens the append gates of all nodes when dropped.
 struct Hold<'a>(&'a Backups);

@@ -10,9 +10,7 @@ use uuid::Uuid;
 pub use cluster_file::{decode_record, decode_table, decode_welcome};
 
 use crate::message::raft::{append_frame, count_messages};
-use crate::message::read::Question;
-use crate::message::rpc::{Content, Envelope, Refused};
-use crate::message::transactions;
+use crate::message::{Content, Envelope, Question, Refused, transactions};
 
 /// Decodes the Raft messages in a frame, and returns their number.
 ///

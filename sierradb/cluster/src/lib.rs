@@ -3,16 +3,21 @@
 //! Each bucket is a Raft group whose log is the bucket's segment log. A [`Node`] runs the local replicas, and accepts
 //! appends and reads for every bucket, whichever node leads it.
 //!
-//! | Module | Job |
+//! | Layer, from the lowest | Job |
 //! |---|---|
-//! | `start`, `node` | open a data directory, and run the tasks of a node |
+//! | `base` | limits, knobs, ids, and the context that every part gets |
+//! | `topology` | the node table, placement and plans for moves, without I/O |
 //! | `replica` | the Raft state machine of one replica, without I/O |
-//! | `replication` | drives each replica: its disk, its timers and its messages |
-//! | `append`, `read` | forward appends to the leader, and make reads linearizable |
-//! | `membership` | the node table, trust, placement and moves |
+//! | `message` | the wire format |
+//! | `peers` | calls to other nodes, trust, and which nodes are up |
+//! | `replication` | drives each local replica: its disk, its timers and its messages |
+//! | `leadership` | finds, transfers and balances leaders |
+//! | `append` | forwards appends to the leader |
 //! | `repair` | repairs corrupt replicas, detects diverged ones, and recovers from a lost quorum |
-//! | `message`, `rpc` | the wire format, and requests between nodes |
+//! | `read` | makes reads linearizable |
 //! | `backup` | takes a consistent snapshot of all buckets through any node |
+//! | `membership` | changes the node table, moves replicas and enables features |
+//! | `node` | startup, dispatch of messages, shutdown, and the public [`Node`] |
 //!
 //! # Invariants
 //!
@@ -39,23 +44,18 @@ mod replication;
 mod topology;
 
 pub use base::limits;
-pub use leadership::transfer::Coordinator;
-pub use membership::features::EnableError;
-pub use message::auth_settings::{Access, AccessSource, Anonymous, PeerAccess, SharedUsers};
-pub use message::report::{CopyBytes, Movement, Stage};
-pub use message::welcome::Welcome;
-pub use node::bootstrap::JoinError;
-pub use node::handle::Node;
-pub use node::options::{Beginning, NodeOptions};
-pub use node::start::{Belonging, OpenNode, StartError};
-pub use node::status::BucketView;
-pub use peers::cluster_file::new_name;
-pub use peers::state::NodeView;
-pub use read::watermarks::BucketWatch;
-pub use repair::integrity::{Corruption, Integrity, RecoveryProgress};
-pub use repair::quorum_recovery::{Recovery, RecoveryError, Salvage};
+pub use leadership::Coordinator;
+pub use membership::EnableError;
+pub use message::{
+    Access, AccessSource, Anonymous, CopyBytes, Movement, PeerAccess, SharedUsers, Stage, Welcome,
+};
+pub use node::{
+    Beginning, Belonging, BucketView, JoinError, Node, NodeOptions, OpenNode, StartError,
+};
+pub use peers::{NodeView, new_name};
+pub use read::BucketWatch;
+pub use repair::{Corruption, Integrity, Recovery, RecoveryError, RecoveryProgress, Salvage};
 pub use replica::ElectionSlots;
-pub use topology::key_rule::with_key_rule;
-pub use topology::node_table::{AmendError, Charter, NodeState};
-pub use topology::rebalance::{Holders, rebalance};
-pub use topology::zone::{InvalidZone, Zone};
+pub use topology::{
+    AmendError, Charter, Holders, InvalidZone, NodeState, Zone, rebalance, with_key_rule,
+};

@@ -11,9 +11,8 @@ use std::task::{Context, Poll, Waker};
 use sierradb::{AppendError, AppendResult, Arrival, PartitionId, Transaction};
 
 use crate::base::knobs::{PARCEL_APPENDS, PARCEL_BYTES};
-use crate::base::mutex::lock;
-use crate::message::filter::conditions_bytes;
-use crate::message::rpc::Mark;
+use crate::base::lock;
+use crate::message::{Mark, conditions_bytes};
 
 pub(crate) type Answer = Result<AppendResult, AppendError>;
 

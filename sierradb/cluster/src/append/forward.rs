@@ -26,15 +26,13 @@ use tokio::sync::oneshot;
 use super::batch::{Answer, Answers, AppendBatch};
 use super::pause::Gate;
 use super::queue::{AppendQueue, QueueSlot};
-use crate::base::context::NodeContext;
+use crate::base::NodeContext;
 use crate::base::limits::{CALL_TIMEOUT, LEADER_WAIT};
-use crate::leadership::lookup::Leaders;
-use crate::message::rpc::{Appended, Content, Refused};
+use crate::leadership::Leaders;
 use crate::message::transactions::{self, DraftError};
-use crate::peers::calls::CallId;
-use crate::peers::state::Peers;
-use crate::replication::handle::ReplicaHandle;
-use crate::replication::replicas::Replicas;
+use crate::message::{Appended, Content, Refused};
+use crate::peers::{CallId, Peers};
+use crate::replication::{ReplicaHandle, Replicas};
 
 /// A batch that is being forwarded, with its retry state.
 pub(crate) struct ForwardedAppend {

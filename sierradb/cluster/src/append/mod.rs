@@ -10,7 +10,9 @@
 //! - A retry never stores an append twice.
 
 mod batch;
-pub(crate) mod forward;
-pub(crate) mod pause;
+mod forward;
+mod pause;
 mod queue;
 mod retry_check;
+
+pub(crate) use forward::AppendRouter;

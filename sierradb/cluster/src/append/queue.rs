@@ -23,8 +23,8 @@ use tokio::sync::Notify;
 
 use super::batch::{AppendBatch, Claim};
 use crate::base::limits::MARKS_BEHIND;
-use crate::base::mutex::lock;
-use crate::message::rpc::Mark;
+use crate::base::lock;
+use crate::message::Mark;
 
 /// The ordered queue of one bucket's append batches that are still waiting for results.
 #[derive(Default)]

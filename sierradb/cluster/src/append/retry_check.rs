@@ -16,7 +16,7 @@ use sierradb_io::{NodeId, mutant, site};
 
 use super::forward::{AppendRouter, ForwardedAppend};
 use crate::base::limits::CALL_TIMEOUT;
-use crate::message::rpc::{Content, Mark};
+use crate::message::{Content, Mark};
 
 impl AppendRouter {
     /// Asks `leader` which appends are stored, and fails each unstored append of `forwarded` that a later append has

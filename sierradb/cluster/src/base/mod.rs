@@ -1,7 +1,11 @@
 //! What every layer may use: limits, knobs, ids and the context of the node.
 
-pub(crate) mod context;
-pub(crate) mod ids;
+mod context;
+mod ids;
 pub(crate) mod knobs;
 pub mod limits;
-pub(crate) mod mutex;
+mod mutex;
+
+pub(crate) use context::NodeContext;
+pub(crate) use ids::{has_part, index_of, is_removed, node_of, replica_id};
+pub(crate) use mutex::lock;

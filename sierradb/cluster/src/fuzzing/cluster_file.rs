@@ -3,9 +3,9 @@
 use sierradb_io::NodeId;
 use uuid::Uuid;
 
-use crate::message::welcome::Welcome;
-use crate::peers::cluster_file::Record;
-use crate::topology::node_table::{Amendment, NodeState, Table};
+use crate::message::Welcome;
+use crate::peers::Record;
+use crate::topology::{Amendment, NodeState, Table};
 
 /// Replica placement is checked only for node tables with at most this many founding nodes and this many buckets,
 /// because computing it takes time proportional to nodes times buckets.

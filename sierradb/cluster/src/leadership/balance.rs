@@ -14,9 +14,9 @@ use std::time::Duration;
 
 use sierradb_io::{Mono, NodeId, site};
 
-use super::lookup::Leaders;
+use super::Leaders;
 use crate::base::limits::{BALANCE_AFTER, BALANCE_AFTER_MAX, BALANCE_LOOK, CALL_TIMEOUT};
-use crate::replication::handle::ReplicaHandle;
+use crate::replication::ReplicaHandle;
 
 /// The backoff between a node's requests for leadership.
 struct Patience {

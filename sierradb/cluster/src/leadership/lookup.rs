@@ -10,13 +10,12 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use sierradb_io::NodeId;
 
-use super::transfer::Coordinator;
-use crate::base::context::NodeContext;
-use crate::base::ids::node_of;
+use super::Coordinator;
 use crate::base::limits::{CALL_TIMEOUT, LEADER_POLL_INTERVAL, LEADER_WAIT};
-use crate::message::rpc::Content;
-use crate::peers::state::Peers;
-use crate::replication::replicas::Replicas;
+use crate::base::{NodeContext, node_of};
+use crate::message::Content;
+use crate::peers::Peers;
+use crate::replication::Replicas;
 
 /// Finds the leaders of buckets, and transfers leaderships.
 pub(crate) struct Leaders {

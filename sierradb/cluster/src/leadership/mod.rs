@@ -1,6 +1,9 @@
 //! Finds the leader of each bucket, transfers leaderships, and spreads them over the nodes.
 
 mod balance;
-pub(crate) mod lookup;
+mod lookup;
 mod starvation;
-pub(crate) mod transfer;
+mod transfer;
+
+pub(crate) use lookup::Leaders;
+pub use transfer::Coordinator;

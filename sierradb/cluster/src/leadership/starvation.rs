@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use sierradb_io::{Mono, site};
 
-use super::lookup::Leaders;
+use super::Leaders;
 use crate::base::limits::{BALANCE_AFTER_MAX, HANDOVER_TIMEOUT, STALL_MIN, STARVED_AFTER, TICK};
 
 /// The recent stalls of this process.

@@ -5,14 +5,13 @@ use std::sync::Arc;
 use bytes::Bytes;
 use sierradb_io::{Fut, NodeId, mutant};
 
-use super::lookup::Leaders;
-use crate::base::ids::node_of;
+use super::Leaders;
 use crate::base::limits::{
     HANDOVER_TIMEOUT, LEADER_WAIT, PREPARE_TRANSFER_TIMEOUT, TRANSFER_TIMEOUT,
 };
-use crate::base::mutex::lock;
-use crate::message::rpc::Content;
-use crate::replication::handle::ReplicaHandle;
+use crate::base::{lock, node_of};
+use crate::message::Content;
+use crate::replication::ReplicaHandle;
 
 /// The server component that keeps state, such as consumer groups, for the buckets that this node leads.
 pub trait Coordinator: Send + Sync {

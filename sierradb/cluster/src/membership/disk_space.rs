@@ -10,15 +10,14 @@ use sierradb::note::NoteStream;
 use sierradb::{AppendError, ReadError, ReadRange};
 use sierradb_io::site;
 
-use super::reconcile::Reconciler;
-use super::replica_host::ReplicaHost;
-use crate::base::ids::node_of;
+use super::{Reconciler, ReplicaHost};
 use crate::base::knobs::PREVIEW_NOTES;
 use crate::base::limits::PREVIEW_INTERVAL;
-use crate::message::report::DiskTrouble;
-use crate::peers::reports::Reports;
-use crate::read::local::ReadMode;
-use crate::replication::handle::ReplicaHandle;
+use crate::base::node_of;
+use crate::message::DiskTrouble;
+use crate::peers::Reports;
+use crate::read::ReadMode;
+use crate::replication::ReplicaHandle;
 
 impl Reconciler {
     /// Returns this node's disk problems, for the report that it sends to its peers.

@@ -19,18 +19,13 @@ use sierradb::note::{self, NoteStream};
 use sierradb::{AppendError, ExpectedVersion, Feature, Features, ReadRange};
 use sierradb_io::{NodeId, mutant, site};
 
-use crate::append::forward::AppendRouter;
-use crate::base::context::NodeContext;
-use crate::base::ids::index_of;
+use crate::append::AppendRouter;
 use crate::base::limits::{CALL_TIMEOUT, ENABLE_ATTEMPTS};
-use crate::base::mutex::lock;
-use crate::message::greeting::Greeting;
-use crate::message::rpc::Content;
-use crate::peers::state::Peers;
-use crate::peers::trust::{FEATURE_UNSUPPORTED, NOT_NOTED};
-use crate::read::local::ReadMode;
-use crate::read::router::ReadRouter;
-use crate::topology::node_table::Row;
+use crate::base::{NodeContext, index_of, lock};
+use crate::message::{Content, Greeting};
+use crate::peers::{FEATURE_UNSUPPORTED, NOT_NOTED, Peers};
+use crate::read::{ReadMode, ReadRouter};
+use crate::topology::Row;
 
 /// Why a feature could not be enabled.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]

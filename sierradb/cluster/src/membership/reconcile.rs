@@ -9,20 +9,14 @@ use futures_util::stream::FuturesUnordered;
 use sierradb::replica::Membership;
 use sierradb_io::{LinkEpoch, Mono, NodeId, mutant, mutant_flag, site};
 
-use crate::base::context::NodeContext;
-use crate::base::ids::{index_of, node_of};
 use crate::base::limits::{RECONCILE_LOOK, REPORT_AGAIN};
-use crate::leadership::lookup::Leaders;
-use crate::message::report::{Held, Lead, Movement, Report, Stage};
-use crate::message::rpc::Content;
-use crate::peers::calls::CallId;
-use crate::peers::reports::Reports;
-use crate::peers::state::Peers;
+use crate::base::{NodeContext, index_of, node_of};
+use crate::leadership::Leaders;
+use crate::message::{Content, Held, Lead, Movement, Report, Stage};
+use crate::peers::{CallId, Peers, Reports};
 use crate::replica::{Progress, Proposal};
-use crate::replication::handle::ReplicaHandle;
-use crate::replication::replicas::Replicas;
-use crate::topology::move_plan::{Bugs, Situation, Step, Verdict};
-use crate::topology::node_table::{Layout, NodeState};
+use crate::replication::{ReplicaHandle, Replicas};
+use crate::topology::{Bugs, Layout, NodeState, Situation, Step, Verdict};
 
 /// The state of a bucket that this node leads, for one term.
 #[derive(Default)]

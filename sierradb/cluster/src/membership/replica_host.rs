@@ -11,19 +11,13 @@ use std::sync::Arc;
 use sierradb::replica::{LogStart, Membership, ReplicaLog, Standing};
 use sierradb_io::{NodeId, TaskName, mutant, site};
 
-use crate::base::context::NodeContext;
-use crate::base::ids::{has_part, is_removed, node_of};
 use crate::base::limits::{HOST_AGAIN, MAX_COPIES};
-use crate::peers::reports::Leader;
-use crate::peers::state::Peers;
-use crate::read::router::ReadRouter;
-use crate::repair::tasks::Repairs;
-use crate::replication::driver::Driver;
-use crate::replication::handle::ReplicaHandle;
-use crate::replication::replicas::Replicas;
-use crate::replication::write_permit::{NodeLoad, Turn};
-use crate::topology::node_table::NodeState;
-use crate::topology::rebalance::Holders;
+use crate::base::{NodeContext, has_part, is_removed, node_of};
+use crate::peers::{Leader, Peers};
+use crate::read::ReadRouter;
+use crate::repair::Repairs;
+use crate::replication::{Driver, NodeLoad, ReplicaHandle, Replicas, Turn};
+use crate::topology::{Holders, NodeState};
 
 /// Creates, starts and deletes the local replicas.
 pub(crate) struct ReplicaHost {

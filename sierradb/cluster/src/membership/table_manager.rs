@@ -11,21 +11,18 @@ use sierradb::replica::ReplicaEntry;
 use sierradb_io::{Mono, NodeId, mutant, site};
 use tokio::sync::Notify;
 
-use super::features::FeatureFlags;
-use crate::base::context::NodeContext;
-use crate::base::ids::{has_part, index_of, node_of};
+use super::FeatureFlags;
 use crate::base::limits::{
     AMEND_AGAIN, AMEND_TIMEOUT, ARRIVAL_WAIT, CALL_TIMEOUT, JOIN_PATIENCE, LEADER_WAIT,
     RECONCILE_LOOK,
 };
-use crate::base::mutex::lock;
-use crate::leadership::lookup::Leaders;
-use crate::message::rpc::Content;
-use crate::peers::state::Peers;
+use crate::base::{NodeContext, has_part, index_of, lock, node_of};
+use crate::leadership::Leaders;
+use crate::message::Content;
+use crate::peers::Peers;
 use crate::replica::Proposal;
-use crate::replication::replicas::Replicas;
-use crate::topology::move_plan::repeated;
-use crate::topology::node_table::{AmendError, Amendment, NodeState, Row, Table};
+use crate::replication::Replicas;
+use crate::topology::{AmendError, Amendment, NodeState, Row, Table, repeated};
 
 /// The bucket whose log stores the node table.
 const TABLE_BUCKET: u16 = 0;

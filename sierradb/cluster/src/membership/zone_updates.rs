@@ -12,12 +12,10 @@
 use sierradb::Feature;
 use sierradb_io::mutant;
 
-use super::features::EnableError;
-use super::table_manager::Registry;
+use super::{EnableError, Registry};
 use crate::base::limits::{AMEND_TIMEOUT, CALL_TIMEOUT};
-use crate::read::local::ReadMode;
-use crate::topology::node_table::{AmendError, Row, Table};
-use crate::topology::zone::Zones;
+use crate::read::ReadMode;
+use crate::topology::{AmendError, Row, Table, Zones};
 
 /// Why the zones could not be recorded.
 #[derive(Debug, thiserror::Error)]

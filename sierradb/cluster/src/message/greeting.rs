@@ -7,10 +7,9 @@ use serde::{Deserialize, Serialize};
 use sierradb::Features;
 use uuid::Uuid;
 
-use super::auth_settings::{Access, Secret};
 use super::rpc::{Content, Envelope, if_there};
-use crate::topology::node_table::Table;
-use crate::topology::zone::{Zone, Zones};
+use super::{Access, Secret};
+use crate::topology::{Table, Zone, Zones};
 
 /// The inter-node protocol version, which determines the messages that a node understands. A release that adds a kind
 /// of message increments it. Releases that send no version are treated as version 0.

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use sierradb::{Direction, EventBatch, EventRecord, Matches, PartitionId, ReadRange};
 use uuid::Uuid;
 
-use super::filter::WireSearch;
+use super::WireSearch;
 
 /// A read request to another node.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]

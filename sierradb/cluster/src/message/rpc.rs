@@ -14,11 +14,8 @@ use smallvec::SmallVec;
 use uuid::Uuid;
 
 use super::filter::WireConditions;
-use super::greeting::Greeting;
-use super::read::{Question, ReadReply};
-use super::report::Report;
-use crate::topology::node_table::{AmendError, Amendment, Table};
-use crate::topology::zone::Zones;
+use super::{Greeting, Question, ReadReply, Report};
+use crate::topology::{AmendError, Amendment, Table, Zones};
 
 /// A request, or the answer to one.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]

@@ -8,7 +8,7 @@ use sierradb_io::{Class, ClusterLink, LinkEvent, NodeId};
 use uuid::Uuid;
 
 use super::rpc::{Content, Envelope, if_there};
-use crate::topology::node_table::{Charter, NodeState, Table};
+use crate::topology::{Charter, NodeState, Table};
 
 /// The information that a new directory needs to join a cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -4,12 +4,12 @@ use sierradb::Feature;
 use sierradb_io::{NodeId, mutant};
 use uuid::Uuid;
 
-use super::handle::Node;
-use crate::base::ids::index_of;
+use super::Node;
+use crate::base::index_of;
 use crate::base::limits::{LEADER_WAIT, WAITING_TOLD};
-use crate::membership::features::EnableError;
-use crate::message::welcome::Welcome;
-use crate::topology::node_table::{AmendError, Amendment, NodeState};
+use crate::membership::EnableError;
+use crate::message::Welcome;
+use crate::topology::{AmendError, Amendment, NodeState};
 
 impl Node {
     /// Transfers the leadership of a bucket to node `to`. Returns `true` once that node leads.

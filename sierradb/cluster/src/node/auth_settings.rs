@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use sierradb_io::NodeId;
 
-use super::handle::Node;
-use crate::message::auth_settings::{Access, AccessSource, PeerAccess};
+use super::Node;
+use crate::message::{Access, AccessSource, PeerAccess};
 
 impl Node {
     /// Publishes this node's authentication settings to its peers, now and in later greetings. The server calls it

@@ -14,13 +14,12 @@ use sierradb::Database;
 use sierradb_io::{Class, ClusterLink, Io, LinkEpoch, LinkEvent, Mono, NodeId, mutant, site};
 use uuid::Uuid;
 
-use super::options::{Beginning, NodeOptions};
-use crate::base::ids::index_of;
+use super::{Beginning, NodeOptions};
+use crate::base::index_of;
 use crate::base::limits::{GREET_AGAIN, WAITING_TOLD};
-use crate::message::greeting::{Greeting, NODE_ID_TAKEN, reachable_client_address};
-use crate::message::rpc::{Content, Envelope};
-use crate::peers::cluster_file::{Record, RecordError, identity_of};
-use crate::topology::node_table::{Charter, Row, Table};
+use crate::message::{Content, Envelope, Greeting, NODE_ID_TAKEN, reachable_client_address};
+use crate::peers::{Record, RecordError, identity_of};
+use crate::topology::{Charter, Row, Table};
 
 /// Why a data directory cannot join the cluster.
 #[derive(Debug, thiserror::Error)]

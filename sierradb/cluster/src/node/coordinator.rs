@@ -13,14 +13,13 @@ use bytes::Bytes;
 use sierradb::Feature;
 use sierradb_io::{NodeId, mutant, site};
 
-use super::handle::Node;
-use crate::base::ids::index_of;
+use super::Node;
 use crate::base::limits::CALL_TIMEOUT;
-use crate::base::mutex::lock;
-use crate::leadership::transfer::Coordinator;
-use crate::membership::features::EnableError;
-use crate::message::rpc::Content;
-use crate::topology::node_table::Row;
+use crate::base::{index_of, lock};
+use crate::leadership::Coordinator;
+use crate::membership::EnableError;
+use crate::message::Content;
+use crate::topology::Row;
 
 impl Node {
     /// Sets the coordinator of this node.

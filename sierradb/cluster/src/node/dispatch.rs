@@ -15,16 +15,13 @@ use sierradb::backup::LogPlace;
 use sierradb_io::{Class, LinkEpoch, LinkEvent, NodeId, mutant, site};
 
 use super::handle::Parts;
-use crate::base::ids::{index_of, node_of};
-use crate::message::greeting::{Greeting, NODE_ID_TAKEN};
+use crate::base::{index_of, node_of};
 use crate::message::raft::take as take_message;
-use crate::message::report::{Held, Report};
-use crate::message::rpc::{Content, Envelope, RepairCall};
 use crate::message::transactions::{take_all, take_conditional};
-use crate::peers::calls::CallId;
-use crate::peers::trust::{BOOT_WENT_BACK, NOT_NOTED, Trust};
-use crate::read::large_replies::SMALL_REPLY_BYTES;
-use crate::topology::node_table::Row;
+use crate::message::{Content, Envelope, Greeting, Held, NODE_ID_TAKEN, RepairCall, Report};
+use crate::peers::{BOOT_WENT_BACK, CallId, NOT_NOTED, Trust};
+use crate::read::SMALL_REPLY_BYTES;
+use crate::topology::Row;
 
 impl Parts {
     /// Receives and dispatches link events until the node stops.

@@ -12,10 +12,9 @@ use sierradb::{
 use sierradb_io::mutant;
 use uuid::Uuid;
 
-use super::handle::Node;
+use super::Node;
 use crate::base::limits::LOCAL_READ_RENEWAL;
-use crate::read::local::ReadMode;
-use crate::read::watermarks::BucketWatch;
+use crate::read::{BucketWatch, ReadMode};
 
 impl Node {
     /// Appends a transaction through the leader of its bucket. On success it is durable on a majority of the replicas.

@@ -11,22 +11,16 @@ use sierradb::replica::{Membership, ReplicaLog};
 use sierradb_io::{ClusterLink, Io, NodeId, Shutdown, TaskName, site};
 use uuid::Uuid;
 
-use super::options::NodeOptions;
-use crate::append::forward::AppendRouter;
+use super::NodeOptions;
+use crate::append::AppendRouter;
 use crate::backup::Backups;
-use crate::base::context::NodeContext;
-use crate::leadership::lookup::Leaders;
-use crate::membership::features::FeatureFlags;
-use crate::membership::reconcile::Reconciler;
-use crate::membership::replica_host::ReplicaHost;
-use crate::membership::table_manager::Registry;
-use crate::peers::calls::Calls;
-use crate::peers::state::Peers;
-use crate::peers::trust::Trust;
-use crate::read::reader_count::DemandGuard;
-use crate::read::router::ReadRouter;
-use crate::repair::tasks::Repairs;
-use crate::replication::replicas::Replicas;
+use crate::base::NodeContext;
+use crate::leadership::Leaders;
+use crate::membership::{FeatureFlags, Reconciler, Registry, ReplicaHost};
+use crate::peers::{Calls, Peers, Trust};
+use crate::read::{DemandGuard, ReadRouter};
+use crate::repair::Repairs;
+use crate::replication::Replicas;
 
 /// A running node. Cheap to clone; all clones share it.
 #[derive(Clone)]

@@ -5,11 +5,17 @@
 
 mod admin;
 mod auth_settings;
-pub(crate) mod bootstrap;
+mod bootstrap;
 mod coordinator;
 mod dispatch;
 mod events;
-pub(crate) mod handle;
-pub(crate) mod options;
-pub(crate) mod start;
-pub(crate) mod status;
+mod handle;
+mod options;
+mod start;
+mod status;
+
+pub use bootstrap::JoinError;
+pub use handle::Node;
+pub use options::{Beginning, NodeOptions};
+pub use start::{Belonging, OpenNode, StartError};
+pub use status::BucketView;

@@ -8,11 +8,9 @@ use sierradb_io::Io;
 use uuid::Uuid;
 
 use crate::base::limits::{DEFAULT_COPY_BYTES_PER_SECOND, DEFAULT_REPLACE_AFTER};
-use crate::message::greeting::{Extras, Greeting, PROTOCOL, Sequel, ZoneTrailer};
-use crate::message::welcome::Welcome;
-use crate::peers::cluster_file::{Record, new_name};
-use crate::topology::node_table::Charter;
-use crate::topology::zone::Zone;
+use crate::message::{Extras, Greeting, PROTOCOL, Sequel, Welcome, ZoneTrailer};
+use crate::peers::{Record, new_name};
+use crate::topology::{Charter, Zone};
 
 /// The configuration of a node.
 #[derive(Debug, Clone)]

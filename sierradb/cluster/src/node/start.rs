@@ -13,12 +13,10 @@ use sierradb_io::{ClusterLink, Io, LinkEpoch, NodeId, mutant};
 use uuid::Uuid;
 
 use super::bootstrap::{Applicant, JoinError, first_table, note_met};
-use super::handle::Node;
-use super::options::{Beginning, NodeOptions};
-use crate::base::ids::index_of;
-use crate::peers::cluster_file::{Record, new_name};
-use crate::peers::trust::Trust;
-use crate::topology::node_table::{Charter, Table};
+use super::{Beginning, Node, NodeOptions};
+use crate::base::index_of;
+use crate::peers::{Record, Trust, new_name};
+use crate::topology::{Charter, Table};
 
 /// The cluster membership that is recorded in a data directory.
 #[derive(Debug, Clone)]

@@ -8,15 +8,12 @@ use sierradb::PartitionId;
 use sierradb::backup::Fork;
 use sierradb_io::{NodeId, mutant};
 
-use super::handle::Node;
-use crate::base::ids::node_of;
+use super::Node;
 use crate::base::limits::CALL_TIMEOUT;
-use crate::message::report::{CopyBytes, Movement, Stage};
-use crate::message::rpc::Content;
-use crate::peers::reports::Leader;
-use crate::peers::state::NodeView;
-use crate::topology::node_table::Charter;
-use crate::topology::zone::Zone;
+use crate::base::node_of;
+use crate::message::{Content, CopyBytes, Movement, Stage};
+use crate::peers::{Leader, NodeView};
+use crate::topology::{Charter, Zone};
 
 /// A bucket and its replicas.
 #[derive(Debug, Clone, PartialEq, Eq)]

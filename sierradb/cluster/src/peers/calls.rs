@@ -11,8 +11,8 @@ use sierradb_io::{Class, ClusterLink, Fut, Io, LinkEpoch, NodeId, SendError, Tas
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, oneshot};
 
 use crate::base::limits::{CALL_TIMEOUT, WAITING_REPLIES_BYTES, WAITING_REPLY_OVERHEAD_BYTES};
-use crate::base::mutex::lock;
-use crate::message::rpc::{Content, Envelope};
+use crate::base::lock;
+use crate::message::{Content, Envelope};
 
 /// The future of a reply. It is boxed only in simulation.
 pub(crate) type Reply =

@@ -14,8 +14,7 @@ use tokio::sync::oneshot;
 use uuid::Uuid;
 
 use crate::base::limits::REMEMBERED_LIVES;
-use crate::topology::node_table::Table;
-use crate::topology::zone::Zones;
+use crate::topology::{Table, Zones};
 
 /// File name inside the data directory.
 const NAME: &str = "cluster";

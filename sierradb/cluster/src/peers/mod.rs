@@ -1,16 +1,23 @@
-//! Requests and replies between nodes, and the dispatch of everything that arrives on a link.
+//! The other nodes: calls to them, which of them are trusted, and which are up.
 //!
-//! [`listen`] is the only task that receives from the links. It checks greetings, and routes Raft messages to replicas
-//! and requests to their handlers. [`calls`] numbers outgoing requests and matches their replies. [`outbox`] packs the
-//! Raft messages for one node into shared frames.
+//! [`calls`] numbers outgoing requests and matches their replies. [`trust`] checks greetings against the
+//! [`cluster_file`]. [`state`] holds the result, together with the node table and the latest [`reports`].
 //!
 //! # Invariants
 //!
-//! - Only greetings are accepted from a peer until it is trusted on its current link.
+//! - A node whose directory was emptied, or is detectably an older copy, is refused.
 //! - Any request or reply may be lost, so callers wait with a timeout.
 
-pub(crate) mod calls;
-pub(crate) mod cluster_file;
-pub(crate) mod reports;
-pub(crate) mod state;
-pub(crate) mod trust;
+mod calls;
+mod cluster_file;
+mod reports;
+mod state;
+mod trust;
+
+pub(crate) use calls::{CallId, Calls, Reply};
+pub use cluster_file::new_name;
+pub(crate) use cluster_file::{Record, RecordError, identity_of};
+pub(crate) use reports::{Leader, Reports};
+pub use state::NodeView;
+pub(crate) use state::Peers;
+pub(crate) use trust::{BOOT_WENT_BACK, FEATURE_UNSUPPORTED, NOT_NOTED, Trust};

@@ -6,10 +6,9 @@ use std::sync::{Arc, Mutex};
 use sierradb_io::{LinkEpoch, Mono, NodeId};
 use tokio::sync::Notify;
 
-use crate::base::ids::node_of;
 use crate::base::limits::REPORT_STALE;
-use crate::base::mutex::lock;
-use crate::message::report::{CopyBytes, Held, Lead, Report};
+use crate::base::{lock, node_of};
+use crate::message::{CopyBytes, Held, Lead, Report};
 
 /// The latest reports of all nodes, including this one.
 #[derive(Default)]

@@ -6,18 +6,14 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use sierradb_io::{Class, ClusterLink, NodeId, mutant};
 use uuid::Uuid;
 
-use super::calls::Calls;
 use super::reports::{Gossip, Reports};
-use super::trust::Trust;
-use crate::base::context::NodeContext;
-use crate::base::ids::index_of;
-use crate::base::mutex::lock;
-use crate::message::auth_settings::{AccessSource, PeerAccess, Secret};
-use crate::message::greeting::{Greeting, reachable_client_address};
-use crate::message::rpc::{Content, Envelope};
-use crate::message::welcome::{Details, Welcome};
-use crate::topology::node_table::{Layout, NodeState, Row, Table};
-use crate::topology::zone::Zone;
+use super::{Calls, Trust};
+use crate::base::{NodeContext, index_of, lock};
+use crate::message::{
+    AccessSource, Content, Details, Envelope, Greeting, PeerAccess, Secret, Welcome,
+    reachable_client_address,
+};
+use crate::topology::{Layout, NodeState, Row, Table, Zone};
 
 /// The status of a cluster member, as seen by the local node.
 #[derive(Debug, Clone, PartialEq, Eq)]

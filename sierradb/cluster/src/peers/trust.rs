@@ -14,10 +14,10 @@ use std::path::PathBuf;
 use sierradb_io::{ClusterLink, Io, LinkEpoch, Mono, NodeId, Proof, mutant};
 
 use super::cluster_file::{Member, Record};
-use crate::base::ids::index_of;
+use crate::base::index_of;
 use crate::base::limits::NOTE_AGAIN;
-use crate::message::greeting::{Greeting, NODE_ID_TAKEN};
-use crate::topology::node_table::Table;
+use crate::message::{Greeting, NODE_ID_TAKEN};
+use crate::topology::Table;
 
 /// The reason for refusing a peer temporarily, when this node could not yet save the details from the peer's greeting.
 pub(crate) const NOT_NOTED: &str = "NOT_NOTED";

@@ -10,12 +10,11 @@ use sierradb::{
 };
 use sierradb_io::site;
 
-use super::local::ReadMode;
+use super::ReadMode;
 use super::router::{ReadRouter, nowhere};
 use crate::base::knobs::{UNFILTERED_BYTES, UNFILTERED_EVENTS};
 use crate::base::limits::{READ_WITHIN, SLOW_SEARCH_EVENTS};
-use crate::message::filter::WireSearch;
-use crate::message::read::{Question, Range, ReadReply};
+use crate::message::{Question, Range, ReadReply, WireSearch};
 
 impl ReadRouter {
     pub(crate) async fn search_any(

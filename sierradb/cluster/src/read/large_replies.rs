@@ -11,8 +11,8 @@ use sierradb::{ReadError, ReadRange};
 use sierradb_io::{Mono, NodeId};
 use tokio::sync::OwnedSemaphorePermit;
 
-use super::router::ReadRouter;
-use crate::message::read::{Question, ReadReply};
+use super::ReadRouter;
+use crate::message::{Question, ReadReply};
 
 /// A reply with more bytes of events needs a slot.
 pub(crate) const SMALL_REPLY_BYTES: usize = 1 << 20;

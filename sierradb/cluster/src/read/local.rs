@@ -14,10 +14,10 @@ use std::sync::Arc;
 use sierradb::{PartitionId, ReadError};
 use sierradb_io::{mutant, site};
 
-use super::router::ReadRouter;
-use crate::base::context::NodeContext;
+use super::ReadRouter;
+use crate::base::NodeContext;
 use crate::base::limits::{LOCAL_READ_AGE, LOCAL_READ_RENEWAL};
-use crate::replication::handle::ReplicaHandle;
+use crate::replication::ReplicaHandle;
 
 /// How current the result of a read must be.
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -10,8 +10,8 @@ use futures_util::future::try_join_all;
 use sierradb::{EventBatch, EventPlace, EventRecord, PartitionId, ReadError};
 use uuid::Uuid;
 
-use super::router::ReadRouter;
-use crate::message::read::Question;
+use super::ReadRouter;
+use crate::message::Question;
 
 impl ReadRouter {
     pub(crate) async fn locate_events(

@@ -1,10 +1,10 @@
 //! Linearizable reads on any node.
 //!
-//! A read first asks the leader for the commit index ([`committed`]), and runs locally once the replica has applied
-//! that entry. If the local replica is missing, suspended or lagging, [`router`] sends the read to another node, which
-//! replies in [`chunks`]. For such buckets, [`watermarks`] polls other nodes so that local subscribers wake up.
-//! [`ordered`] has the steps of a read in one order over all buckets, and [`search`] has filtered reads.
-//! [`removals`] keeps lagging replicas from serving erased or trimmed events, and [`large_replies`] limits the memory of replies.
+//! A read first asks the leader for the commit index, and runs locally once the replica has applied that entry. If the
+//! local replica is missing, suspended or lagging, [`router`] sends the read to another node, which replies in
+//! [`chunks`]. For such buckets, [`watermarks`] polls other nodes so that local subscribers wake up. [`ordered`] has
+//! the steps of a read in one order over all buckets, and [`filtered`] has filtered reads. [`removals`] keeps lagging
+//! replicas from serving erased or trimmed events, and [`large_replies`] limits the memory of replies.
 //!
 //! # Invariant
 //!
@@ -13,12 +13,18 @@
 
 mod chunks;
 mod filtered;
-pub(crate) mod large_replies;
-pub(crate) mod local;
+mod large_replies;
+mod local;
 mod locate_events;
 mod ordered;
 mod permits;
-pub(crate) mod reader_count;
+mod reader_count;
 mod removals;
-pub(crate) mod router;
-pub(crate) mod watermarks;
+mod router;
+mod watermarks;
+
+pub(crate) use large_replies::SMALL_REPLY_BYTES;
+pub(crate) use local::ReadMode;
+pub(crate) use reader_count::DemandGuard;
+pub(crate) use router::ReadRouter;
+pub use watermarks::BucketWatch;

@@ -15,8 +15,7 @@ use sierradb_io::{NodeId, site};
 
 use super::router::{ReadRouter, nowhere};
 use crate::base::limits::LEADER_WAIT;
-use crate::message::read::{Question, ReadReply};
-use crate::message::rpc::Content;
+use crate::message::{Content, Question, ReadReply};
 
 impl ReadRouter {
     pub(crate) async fn horizon(&self) -> Result<Horizon, ReadError> {

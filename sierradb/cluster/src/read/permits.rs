@@ -8,7 +8,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::large_replies::LARGE_REPLIES_PER_PEER;
 use crate::base::knobs::{OPEN_READS_PER_BUCKET, OPEN_READS_PER_PEER};
-use crate::base::mutex::lock;
+use crate::base::lock;
 
 /// The reads that share a limit. Each read counts for its bucket and for one of the next two.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

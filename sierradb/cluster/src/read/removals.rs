@@ -9,9 +9,8 @@ use std::sync::Arc;
 use sierradb::{EventVisitor, Feature, PartitionId, ReadError, ReadRange, Subject, Visited};
 use sierradb_io::mutant;
 
-use super::local::ReadMode;
-use super::router::ReadRouter;
-use crate::message::read::Question;
+use super::{ReadMode, ReadRouter};
+use crate::message::Question;
 
 impl ReadRouter {
     pub(crate) fn has_known_removals(&self, partition: PartitionId) -> bool {

@@ -12,21 +12,17 @@ use sierradb_io::{NodeId, mutant, site};
 use tokio::sync::oneshot;
 use uuid::Uuid;
 
-use super::large_replies::SMALL_REPLY_BYTES;
-use super::local::ReadMode;
 use super::permits::ReadPermits;
 use super::reader_count::Demand;
 use super::watermarks::Watched;
-use super::{chunks, filtered};
-use crate::base::context::NodeContext;
+use super::{ReadMode, SMALL_REPLY_BYTES, chunks, filtered};
+use crate::base::NodeContext;
 use crate::base::limits::{CALL_TIMEOUT, LEADER_WAIT};
-use crate::leadership::lookup::Leaders;
-use crate::message::read::{Question, ReadReply};
-use crate::message::rpc::Content;
-use crate::peers::calls::CallId;
-use crate::peers::state::Peers;
-use crate::repair::tasks::Repairs;
-use crate::replication::replicas::Replicas;
+use crate::leadership::Leaders;
+use crate::message::{Content, Question, ReadReply};
+use crate::peers::{CallId, Peers};
+use crate::repair::Repairs;
+use crate::replication::Replicas;
 
 /// Routes reads to a current replica, and serves those that other nodes forward. [`Node`](crate::Node) documents them.
 pub(crate) struct ReadRouter {

@@ -10,13 +10,13 @@ use sierradb::PartitionId;
 use sierradb_io::{NodeId, mutant, site};
 use tokio::sync::Notify;
 
+use super::ReadRouter;
 use super::reader_count::{Demand, DemandGuard};
-use super::router::ReadRouter;
-use crate::base::context::NodeContext;
+use crate::base::NodeContext;
 use crate::base::limits::{LEADER_WAIT, WATCH_TIMEOUT};
-use crate::message::rpc::Content;
-use crate::peers::calls::CallId;
-use crate::replication::handle::{ReplicaHandle, Status};
+use crate::message::Content;
+use crate::peers::CallId;
+use crate::replication::{ReplicaHandle, Status};
 
 /// The first protocol version in which a `Watch` without known watermarks is answered at once.
 const IMMEDIATE_SINCE_PROTOCOL: u32 = 2;

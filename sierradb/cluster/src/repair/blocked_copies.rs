@@ -3,14 +3,12 @@
 //! This uses a separate message, because earlier releases could not decode a new move stage in a
 //! [report](crate::message::report).
 
-use super::tasks::Repairs;
-use crate::base::ids::index_of;
+use super::Repairs;
 use crate::base::limits::{REPORT_AGAIN, REPORT_STALE};
-use crate::base::mutex::lock;
-use crate::message::report::Stage;
-use crate::message::rpc::{Content, RepairCall};
-use crate::peers::calls::CallId;
-use crate::replication::handle::ReplicaHandle;
+use crate::base::{index_of, lock};
+use crate::message::{Content, RepairCall, Stage};
+use crate::peers::CallId;
+use crate::replication::ReplicaHandle;
 
 impl Repairs {
     pub(crate) fn blockage(&self, bucket_id: u16, stage: Stage) -> Option<String> {

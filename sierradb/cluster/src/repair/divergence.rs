@@ -16,18 +16,17 @@ use sierradb::PartitionId;
 use sierradb::replica::Fingerprint;
 use sierradb_io::{Io, Mono, NodeId, mutant, site};
 
+use super::Repairs;
 use super::compare_logs::{Comparison, Fingerprints, Pair};
-use super::tasks::Repairs;
-use crate::base::ids::{index_of, node_of};
 use crate::base::knobs::COMPARED_ENTRIES;
 use crate::base::limits::{
     CALL_TIMEOUT, COMPARE_ANSWER_WAITS, COMPARE_TIMEOUT, DISPUTE_AGAIN, LEADER_WAIT,
     UNVERIFIED_WAIT,
 };
-use crate::message::rpc::{Authority, Content, LogSample, RepairCall};
+use crate::base::{index_of, node_of};
+use crate::message::{Authority, Content, LogSample, RepairCall};
 use crate::replica::Leadership;
-use crate::replication::handle::{ReplicaHandle, Status};
-use crate::replication::leader_check::{Checked, Verification};
+use crate::replication::{Checked, ReplicaHandle, Status, Verification};
 
 /// The index of the first entry of any log.
 const FIRST_INDEX: u64 = 2;

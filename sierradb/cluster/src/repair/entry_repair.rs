@@ -6,11 +6,11 @@ use sierradb::replica::{Mender, ReplicaEntry};
 use sierradb_io::{NodeId, Shutdown, TaskName, mutant};
 use tokio::sync::oneshot;
 
-use super::tasks::Repairs;
-use crate::base::ids::node_of;
+use super::Repairs;
 use crate::base::limits::{MEND_AGAIN, MEND_ATTEMPTS};
-use crate::message::rpc::{Content, EntryParts};
-use crate::replication::handle::ReplicaHandle;
+use crate::base::node_of;
+use crate::message::{Content, EntryParts};
+use crate::replication::ReplicaHandle;
 
 impl Repairs {
     /// Repairs the corrupt entries that reads detect, using copies from other nodes. Runs until the future is dropped.

@@ -12,10 +12,10 @@ use sierradb::backup::Fork;
 use sierradb_io::{Io, NodeId, TaskName};
 use uuid::Uuid;
 
-use super::tasks::Repairs;
+use super::Repairs;
 use crate::base::limits::{CALL_TIMEOUT, HISTORY_AGAIN, LEADER_WAIT};
-use crate::base::mutex::lock;
-use crate::message::rpc::{Content, RepairCall};
+use crate::base::lock;
+use crate::message::{Content, RepairCall};
 
 /// The cached file `history`, which describes the database that this one was restored or recovered from.
 pub(crate) struct History {

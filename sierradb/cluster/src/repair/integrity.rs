@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 use sierradb::replica::{LogStart, Mender, ReplicaEntry, ReplicaLog};
 
-use super::quorum_recovery::RecoveryError;
+use super::RecoveryError;
 use super::recovery_input::{Input, term_of};
 use crate::base::knobs::FETCH_BYTES;
 

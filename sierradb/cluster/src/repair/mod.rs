@@ -17,12 +17,16 @@
 
 mod blocked_copies;
 mod compare_logs;
-pub(crate) mod divergence;
+mod divergence;
 mod entry_repair;
 mod history_file;
-pub(crate) mod integrity;
-pub(crate) mod quorum_recovery;
+mod integrity;
+mod quorum_recovery;
 mod recovery_input;
 mod rollback;
 mod tail_repair;
-pub(crate) mod tasks;
+mod tasks;
+
+pub use integrity::{Corruption, Integrity, RecoveryProgress};
+pub use quorum_recovery::{Recovery, RecoveryError, Salvage};
+pub(crate) use tasks::Repairs;

@@ -19,7 +19,7 @@ use super::integrity::{
     Corruption, Integrity, Meter, RecoveryProgress, Scanned, fetch_committed, scan_segment,
 };
 use super::recovery_input::{Input, term_of};
-use crate::peers::cluster_file::{Record, RecordError};
+use crate::peers::{Record, RecordError};
 
 /// Why a recovery failed or did not finish.
 #[derive(Debug, thiserror::Error)]

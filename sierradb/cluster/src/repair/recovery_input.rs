@@ -8,10 +8,10 @@ use sierradb::replica::{LogStart, Members, ReplicaLog, Standing};
 use sierradb::{Database, DatabaseOptions, OpenError, VerifyDepth, VerifyOptions, verify};
 use sierradb_io::{Io, NodeId};
 
+use super::RecoveryError;
 use super::compare_logs::{Comparison, Pair};
-use super::quorum_recovery::RecoveryError;
-use crate::base::ids::{index_of, node_of};
-use crate::peers::cluster_file::Record;
+use crate::base::{index_of, node_of};
+use crate::peers::Record;
 
 /// An open data directory of a node that is stopped.
 pub(super) struct Input {

@@ -4,10 +4,10 @@
 //! determines each replica's progress from scratch, so the replica asks the leader to transfer leadership to another
 //! voter.
 
-use super::tasks::Repairs;
-use crate::base::ids::node_of;
+use super::Repairs;
 use crate::base::limits::MEND_AGAIN;
-use crate::replication::handle::ReplicaHandle;
+use crate::base::node_of;
+use crate::replication::ReplicaHandle;
 
 impl Repairs {
     /// Waits until the replica turns out to lack acknowledged entries, then requests leadership transfers until it

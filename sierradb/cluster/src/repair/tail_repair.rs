@@ -9,12 +9,12 @@ use sierradb::replica::{LogStart, Order, ReplicaEntry, Standing};
 use sierradb_io::{mutant, site};
 use tokio::sync::oneshot;
 
-use super::tasks::Repairs;
+use super::Repairs;
 use crate::base::knobs::FETCH_BYTES;
 use crate::base::limits::{CALL_TIMEOUT, REFILL_AGAIN};
-use crate::message::rpc::{Content, Refill};
+use crate::message::{Content, Refill};
 use crate::replica::OpenEntries;
-use crate::replication::handle::ReplicaHandle;
+use crate::replication::ReplicaHandle;
 
 impl Repairs {
     /// Fetches the lost entries from the leader, and returns the state to start the replica with. Waits for as long as

@@ -10,14 +10,12 @@ use sierradb_io::{Mono, NodeId, site};
 
 use super::divergence::Verified;
 use super::history_file::History;
-use crate::base::context::NodeContext;
+use crate::base::NodeContext;
 use crate::base::limits::MEND_AGAIN;
-use crate::leadership::lookup::Leaders;
-use crate::message::rpc::{Content, RepairCall};
-use crate::peers::calls::Reply;
-use crate::peers::state::Peers;
-use crate::replication::handle::ReplicaHandle;
-use crate::replication::replicas::Replicas;
+use crate::leadership::Leaders;
+use crate::message::{Content, RepairCall};
+use crate::peers::{Peers, Reply};
+use crate::replication::{ReplicaHandle, Replicas};
 
 /// Repairs the local replicas, and helps other nodes to repair theirs.
 pub(crate) struct Repairs {

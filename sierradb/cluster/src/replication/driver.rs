@@ -22,15 +22,14 @@ use sierradb_io::{Clock, ClusterLink, Fut, Io, Mono, Shutdown, mutant, mutant_fl
 use tokio::sync::oneshot;
 
 use super::fetches::{Fetched, Fetches};
-use super::handle::{ReplicaHandle, Status};
 use super::leader_check::{LeaderCheck, Verification};
 use super::outbox::Outbox;
 use super::pacing::Pace;
 use super::read_index::Reads;
-use super::write_permit::Turn;
-use crate::base::ids::{index_of, node_of};
+use super::{ReplicaHandle, Status, Turn};
 use crate::base::knobs::{FETCH_BYTES, LARGE_ROUND_ENTRIES};
 use crate::base::limits::{BLOCKED_TICKS, FEW_ENTRIES, STUCK_TICKS, TICK, UNFIT_TICKS};
+use crate::base::{index_of, node_of};
 use crate::replica::{Bugs, DeferredAppends, Effect, Input, Leadership, Replica, is_vote};
 
 /// Copying to learners is throttled by a pause after each disk read. The read's own duration counts toward that pause,

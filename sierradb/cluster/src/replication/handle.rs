@@ -9,11 +9,11 @@ use sierradb_io::Shutdown;
 use tokio::sync::{Notify, oneshot};
 
 use super::freshness::Freshness;
-use super::leader_check::{Checked, Verification};
 use super::read_index::Reader;
+use super::{Checked, Verification};
 use crate::base::knobs::MAX_INBOX_MESSAGES;
 use crate::base::limits::{DEFAULT_COPY_BYTES_PER_SECOND, FORSAKEN_TICKS};
-use crate::base::mutex::lock;
+use crate::base::lock;
 use crate::replica::{Leadership, Message, OpenEntries, Progress, Proposal};
 
 /// A handle to a local replica.

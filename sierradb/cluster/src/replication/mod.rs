@@ -1,9 +1,9 @@
 //! Connects each local [replica](crate::replica) to its disk, its timers and the network.
 //!
 //! One [`driver`] task runs each replica, and the rest of the node reaches it through a [`handle`]; [`replicas`] holds
-//! the handles of all buckets. [`log_storage`] presents the log to the `raft` crate, and [`fetches`] reads older entries
-//! from disk. [`pacing`] decides when a leader sends the next round, and [`write_permit`] limits how many leaders do so at once.
-//! [`leader_check`] holds back a new leader's entries until the two logs have been compared.
+//! the handles of all buckets. [`read_index`] queues its readers, [`outbox`] packs its messages, and [`fetches`] reads
+//! older entries from disk. [`pacing`] decides when a leader sends the next round, and [`write_permit`] limits how many
+//! leaders do so at once. [`leader_check`] holds back a new leader's entries until the two logs have been compared.
 //!
 //! # Invariant
 //!
@@ -12,10 +12,16 @@
 pub(crate) mod driver;
 mod fetches;
 mod freshness;
-pub(crate) mod handle;
-pub(crate) mod leader_check;
+mod handle;
+mod leader_check;
 mod outbox;
-pub(crate) mod pacing;
+mod pacing;
 mod read_index;
-pub(crate) mod replicas;
-pub(crate) mod write_permit;
+mod replicas;
+mod write_permit;
+
+pub(crate) use driver::Driver;
+pub(crate) use handle::{ReplicaHandle, Status};
+pub(crate) use leader_check::{Checked, Verification};
+pub(crate) use replicas::Replicas;
+pub(crate) use write_permit::{NodeLoad, Turn};

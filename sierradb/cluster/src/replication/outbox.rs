@@ -6,8 +6,8 @@ use std::sync::Arc;
 use bytes::BytesMut;
 use sierradb_io::{Class, ClusterLink};
 
-use crate::base::ids::node_of;
 use crate::base::knobs::MAX_FRAME_BYTES;
+use crate::base::node_of;
 use crate::message::raft::put;
 use crate::replica::Message;
 

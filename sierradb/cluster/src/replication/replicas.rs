@@ -7,9 +7,8 @@ use sierradb::replica::Membership;
 use sierradb_io::NodeId;
 use tokio::sync::Notify;
 
-use super::handle::ReplicaHandle;
-use crate::base::ids::{is_removed, node_of};
-use crate::base::mutex::lock;
+use super::ReplicaHandle;
+use crate::base::{is_removed, lock, node_of};
 
 /// The buckets of a cluster as one of its nodes sees them.
 pub(crate) struct Replicas {

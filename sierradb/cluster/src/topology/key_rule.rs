@@ -11,7 +11,7 @@
 use sierradb::{Database, KeyRule};
 use uuid::Uuid;
 
-use super::node_table::Charter;
+use super::Charter;
 
 /// The prefixes that mark the key rule in the id of a cluster. Other cluster ids are random or hashes, so they have a
 /// given prefix with a probability of 2^-48.

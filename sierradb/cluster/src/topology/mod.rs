@@ -1,12 +1,21 @@
 //! The node table, the placement of buckets and the plans for moving them, as data and pure functions.
 //!
-//! The [`node_table`] determines the target placement of each bucket: [`placement`] computes the first one, [`rebalance`]
-//! later ones, and [`zone_placement`] those of a cluster whose nodes have a [`zone`]. [`move_plan`] chooses the next step toward it.
+//! The [`node_table`] determines the target placement of each bucket: [`placement`] computes the first one,
+//! [`rebalance`] later ones, and [`zone_placement`] those of a cluster whose nodes have a [`zone`]. [`move_plan`]
+//! chooses the next step toward it.
 
-pub(crate) mod key_rule;
-pub(crate) mod move_plan;
+mod key_rule;
+mod move_plan;
 pub(crate) mod node_table;
-pub(crate) mod placement;
+mod placement;
 pub(crate) mod rebalance;
 pub(crate) mod zone;
 mod zone_placement;
+
+pub use key_rule::with_key_rule;
+pub(crate) use move_plan::{Bugs, Situation, Step, Verdict, repeated};
+pub use node_table::{AmendError, Charter, NodeState};
+pub(crate) use node_table::{Amendment, Layout, Row, Table};
+pub use rebalance::{Holders, rebalance};
+pub(crate) use zone::Zones;
+pub use zone::{InvalidZone, Zone};

@@ -23,8 +23,8 @@ use std::cmp::Reverse;
 use sierradb::replica::{MAX_CHANGED_MEMBERS, Membership};
 use sierradb_io::{MutantFlag, NodeId};
 
-use super::zone::Zones;
-use crate::base::ids::{node_of, replica_id};
+use super::Zones;
+use crate::base::{node_of, replica_id};
 
 /// A leader's view of its bucket.
 pub(crate) struct Situation<'a> {

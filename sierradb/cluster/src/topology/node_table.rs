@@ -14,10 +14,9 @@ use sierradb_io::NodeId;
 use uuid::Uuid;
 
 use super::placement::place;
-use super::rebalance::{Holders, rebalance};
-use super::zone::{Zone, Zones};
 use super::zone_placement::spread;
-use crate::base::ids::index_of;
+use super::{Holders, Zone, Zones, rebalance};
+use crate::base::index_of;
 use crate::base::limits::MAX_NODE;
 
 /// The settings that are fixed when a cluster is created.

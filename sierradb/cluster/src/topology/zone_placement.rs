@@ -12,10 +12,8 @@ use std::collections::BTreeMap;
 use sierradb_io::NodeId;
 use uuid::Uuid;
 
-use super::node_table::Charter;
 use super::placement::score;
-use super::rebalance::Holders;
-use super::zone::Zones;
+use super::{Charter, Holders, Zones};
 
 /// The state of one computation.
 struct Spreader<'a> {

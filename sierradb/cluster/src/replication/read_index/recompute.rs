@@ -3,7 +3,7 @@
 use super::{Answered, Reads};
 use crate::base::knobs::READ_INDEX_REQUESTS;
 use crate::base::limits::READ_AGAIN_TICKS;
-use crate::replication::handle::Status;
+use crate::replication::Status;
 
 impl Reads {
     pub(crate) fn recompute(&self, status: &Status) {

@@ -4,8 +4,8 @@ use proptest::test_runner::RngSeed;
 use super::*;
 use crate::topology::node_table::NodeState::{Active, Draining, Joining, Leaving};
 use crate::topology::node_table::tests::table;
-use crate::topology::node_table::{Amendment, Table};
 use crate::topology::zone::tests::zones;
+use crate::topology::{Amendment, Table};
 
 /// Returns the table of a new cluster whose nodes are in the zones that the letters name.
 fn cluster(letters: &str, buckets: u16, factor: u16, seed: u64) -> Table {
