@@ -1,7 +1,7 @@
 //! Checks the layers inside a crate. A module may use only its own layer and the layers listed before it on the
-//! architecture page.
+//! architecture page. A crate can also require that each type is implemented only in the top folder that defines it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::finding::Finding;
 use super::layout::ARCHITECTURE;
@@ -11,6 +11,9 @@ use super::tree::Tree;
 /// The text that introduces a list of layers on the architecture page. It is followed by the crate's source folder and
 /// a code block with one layer per line.
 const MARK: &str = "Layers of `";
+
+/// The text after the source folder that turns on the rule for `impl` blocks.
+const IMPL_MARK: &str = "`, where each type is implemented in one folder";
 
 /// Maps each module path, relative to the crate's source folder, to the index of its layer.
 type Layers<'a> = BTreeMap<&'a str, usize>;
@@ -26,31 +29,100 @@ pub(crate) fn check(tree: &Tree, findings: &mut Vec<Finding>) {
         for (number, line) in lines.enumerate() {
             layers.extend(line.split_whitespace().skip(1).map(|module| (module, number)));
         }
-        check_folder(tree, folder, &layers, findings);
+        check_imports(tree, folder, &layers, findings);
+        if rest.strip_prefix(folder).is_some_and(|it| it.starts_with(IMPL_MARK)) {
+            check_impls(tree, folder, findings);
+        }
     }
 }
 
-fn check_folder(tree: &Tree, folder: &str, layers: &Layers<'_>, findings: &mut Vec<Finding>) {
-    for (path, source) in tree.sources() {
-        let Some(module) = path.strip_prefix(folder).and_then(|rest| rest.strip_suffix(".rs"))
-        else {
-            continue;
-        };
-        if module == "lib" || module.ends_with("/mod") || is_test(module) {
-            continue;
-        }
+/// Returns the path, module and tokens of each file in `folder`, except for tests.
+fn modules<'a>(
+    tree: &'a Tree,
+    folder: &str,
+) -> impl Iterator<Item = (&'a str, &'a str, &'a Source)> {
+    tree.sources().filter_map(move |(path, source)| {
+        let module = path.strip_prefix(folder)?.strip_suffix(".rs")?.trim_end_matches("/mod");
+        (!is_test(module)).then_some((path, module, source))
+    })
+}
+
+fn check_imports(tree: &Tree, folder: &str, layers: &Layers<'_>, findings: &mut Vec<Finding>) {
+    let lib = modules(tree, folder).find(|it| it.1 == "lib");
+    let exports = lib.map(|(.., source)| reexports(source)).unwrap_or_default();
+    for (path, module, source) in modules(tree, folder).filter(|it| it.1 != "lib") {
         let Some(own) = layer_of(layers, module) else {
-            let text = format!("{module} is in no layer of {ARCHITECTURE}");
-            findings.push(Finding::new("layer", path, 0, text));
+            // A folder need not be listed if its modules are.
+            if !path.ends_with("/mod.rs") {
+                let text = format!("{module} is in no layer of {ARCHITECTURE}");
+                findings.push(Finding::new("layer", path, 0, text));
+            }
             continue;
         };
         for (line, used) in paths(module, source) {
-            if layer_of(layers, &used).is_some_and(|layer| layer > own) {
-                let text = format!("{module} uses {used}, which is in a layer below its own");
+            let exported = exports
+                .iter()
+                .filter(|it| used == "*" || it.rsplit('/').next() == Some(top(&used)));
+            let layer = layer_of(layers, &used)
+                .or_else(|| exported.filter_map(|it| layer_of(layers, it)).max());
+            if layer > Some(own) {
+                let text = format!("{module} uses {used}, which is in a later layer");
                 findings.push(Finding::new("layer", path, line, text));
             }
         }
     }
+}
+
+/// Returns the paths that `lib.rs` re-exports.
+fn reexports(lib: &Source) -> Vec<String> {
+    let mut found = paths("lib", lib);
+    for at in (0..lib.tokens.len()).filter(|at| lib.at(*at) == "use") {
+        collect(lib, at + 2, &[lib.at(at + 1)], &mut found);
+    }
+    found.into_iter().map(|(_, path)| path).collect()
+}
+
+/// Reports the `impl` blocks for types of other top folders. Traits may be implemented for the types of other crates.
+fn check_impls(tree: &Tree, folder: &str, findings: &mut Vec<Finding>) {
+    let (mut types, mut impls) = (BTreeSet::new(), Vec::new());
+    for (path, module, source) in modules(tree, folder) {
+        for (at, token) in source.tokens.iter().enumerate().filter(|it| !it.1.in_test) {
+            let is_item = at == 0 || ["{", "}", ";", "]"].contains(&source.at(at - 1));
+            match token.text.as_str() {
+                "struct" | "enum" => drop(types.insert((top(module), source.at(at + 1)))),
+                "impl" if is_item => {
+                    impls.push((path, token.line, top(module), impl_type(source, at)))
+                }
+                _ => {}
+            }
+        }
+    }
+    for (path, line, own, (name, has_trait)) in impls {
+        if !types.contains(&(own, name)) && (!has_trait || types.iter().any(|it| it.1 == name)) {
+            let text = format!("{own} implements {name}, which another folder defines");
+            findings.push(Finding::new("impl-folder", path, line, text));
+        }
+    }
+}
+
+/// Returns the name of the type of the `impl` block at token `start`, and whether the block implements a trait.
+fn impl_type(source: &Source, start: usize) -> (&str, bool) {
+    let (mut name, mut has_trait, mut depth) = ("", false, 0);
+    for at in start + 1..source.tokens.len() {
+        match source.at(at) {
+            "<" => depth += 1,
+            ">" if source.at(at - 1) != "-" => depth -= 1,
+            _ if depth > 0 => {}
+            "{" | "where" => break,
+            "for" => has_trait = true,
+            word => name = word,
+        }
+    }
+    (name, has_trait)
+}
+
+fn top(module: &str) -> &str {
+    module.split('/').next().unwrap_or_default()
 }
 
 fn is_test(module: &str) -> bool {

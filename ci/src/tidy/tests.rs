@@ -119,6 +119,30 @@ fn tidy_reports_nothing_for_a_repository_without_violations() {
 }
 
 #[test]
+fn a_layer_neither_imports_a_later_one_nor_extends_the_types_of_another() {
+    let layers = "Layers of `io/src/`, where each type is implemented in one folder:\n```text\nlow a\nhigh b\n```\n";
+    for (path, text, rule) in [
+        ("io/src/a/c.rs", "use crate::High;", Some("layer")),
+        ("io/src/a/c.rs", "use crate::*;", Some("layer")),
+        ("io/src/a/mod.rs", "pub use super::b::High;", Some("layer")),
+        ("io/src/b/c.rs", "impl<T: Fn() -> u8> crate::Low<T> {}", Some("impl-folder")),
+        ("io/src/b/c.rs", "use crate::Low; impl Extension for Low {}", Some("impl-folder")),
+        ("io/src/b/c.rs", "type Alias = crate::Low; impl Alias {}", Some("impl-folder")),
+        ("io/src/a/c.rs", "use crate::Low; impl Low {}", None),
+        ("io/src/b/c.rs", "impl From<Low> for u8 {} fn f() -> impl Sized {}", None),
+    ] {
+        let tree = tree(&[
+            (ARCHITECTURE, &format!("{LISTED}\n{layers}")),
+            ("io/src/lib.rs", "pub use a::low::Low; pub use b::{High, Other};"),
+            ("io/src/a/low.rs", "pub struct Low;"),
+            (path, text),
+        ]);
+        let found: Vec<_> = all(&tree, &workspace(&[])).iter().map(|it| it.rule).collect();
+        assert_eq!(found, rule.as_slice(), "{text}");
+    }
+}
+
+#[test]
 fn the_simulator_may_depend_on_the_product_but_not_the_reverse() {
     let down = workspace(&[("sim", "sierradb-io", "normal"), ("sim", "turmoil", "normal")]);
     assert_eq!(all(&tree(&[(ARCHITECTURE, LISTED)]), &down), []);

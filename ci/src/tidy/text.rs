@@ -5,11 +5,7 @@ use super::tokens::Source;
 use super::tree::Tree;
 
 /// The path prefixes of the only files that may use the `raft` crate.
-const RAFT_ROOM: [&str; 3] = [
-    "sierradb/cluster/src/replica/",
-    "sierradb/cluster/src/replication/log_storage",
-    "sierradb/cluster/src/message/raft",
-];
+const RAFT_ROOM: [&str; 2] = ["sierradb/cluster/src/replica/", "sierradb/cluster/src/message/raft"];
 /// Functions whose first argument is a capacity.
 const BOUNDED_CALLS: [&str; 4] = ["channel", "sync_channel", "bounded", "duplex"];
 /// Constructors whose first argument is a capacity.
@@ -76,7 +72,7 @@ fn check_raft(path: &str, source: &Source, findings: &mut Vec<Finding>) {
             || source.reads(index, &["use", "raft"]);
         let below_ours = index <= ours || index >= 2 && source.reads(index - 2, &[":", ":"]);
         if names_it && !below_ours {
-            let text = "the raft crate may only be used in cluster's replica, replication/log_storage, message/raft";
+            let text = "the raft crate may only be used in cluster's replica and message/raft";
             findings.push(Finding::new("raft-room", path, source.line(index), text));
         }
     }
