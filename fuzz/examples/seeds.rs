@@ -9,7 +9,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use sierradb::codecs::{sample_compacted, sample_redactions, sample_removal_formats};
+use sierradb::fuzzing::{sample_compacted, sample_redactions, sample_removal_formats};
 use sierradb::{Database, DatabaseOptions, ExpectedVersion, NewEvent, StreamId, Transaction};
 use sierradb_cluster::fuzzing::sample_messages;
 use sierradb_fuzz::pack_index;

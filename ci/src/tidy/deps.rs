@@ -24,12 +24,8 @@ const ARROWS: [(&str, &[&str]); 11] = [
 /// External crates, each with the only package that may depend on it.
 const HOMES: [(&str, &str); 3] =
     [("raft", "sierradb-cluster"), ("libp2p", "sierradb-net"), ("turmoil", "sim")];
-/// The workspace members that a plain `cargo build` must skip. Otherwise feature unification would enable simulator
-/// features in the server.
-const NOT_DEFAULT: [&str; 3] = ["sim", "sierradb-fuzz", "ci"];
-/// Crates that bypass `Io` for time or randomness. The packages in `DETERMINISTIC` must not pull them in.
-pub(crate) const HIDDEN_AMBIENT: [&str; 3] = ["futures-timer", "web-time", "fastrand"];
-const DETERMINISTIC: [&str; 3] = ["sierradb", "sierradb-cluster", "sierradb-server"];
+/// The only package of a plain `cargo build`. With others, feature unification would add test code to the server.
+const DEFAULT_MEMBER: &str = "sierradb-server";
 
 /// The workspace's dependency information, as reported by cargo.
 #[derive(Default)]
@@ -91,10 +87,8 @@ pub(crate) fn check(workspace: &Workspace, findings: &mut Vec<Finding>) {
             check_arrow(workspace, package, name, kind, findings);
             check_outside(package, name, findings);
         }
-        let wanted = !NOT_DEFAULT.contains(&package.as_str());
-        if workspace.default_members.contains(package) != wanted {
-            let text =
-                format!("`default-members` must be all packages but {}", NOT_DEFAULT.join(", "));
+        if workspace.default_members.contains(package) != (package == DEFAULT_MEMBER) {
+            let text = format!("`default-members` must be only {DEFAULT_MEMBER}");
             findings.push(Finding::new("default-members", package, 0, text));
         }
     }

@@ -17,7 +17,7 @@ fn workspace(arrows: &[(&str, &str, &str)]) -> Workspace {
     let mut workspace = Workspace::default();
     for name in ["sierradb-io", "sierradb-protocol", "sierradb", "sim"] {
         workspace.packages.insert(name.to_owned(), Vec::new());
-        if name != "sim" {
+        if name == "sierradb-server" {
             workspace.default_members.insert(name.to_owned());
         }
     }

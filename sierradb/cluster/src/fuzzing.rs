@@ -3,7 +3,7 @@
 mod cluster_file;
 
 use bytes::Bytes;
-use sierradb::codecs::replica_entry;
+use sierradb::fuzzing::replica_entry;
 use sierradb::{EventDraft, EventName, ExpectedVersion, IdOrigin, StreamId, Transaction};
 use uuid::Uuid;
 

@@ -543,7 +543,7 @@ impl Driver {
                 let read = async move { drop(tell.send(log.fetch(index, end, FETCH_BYTES.get()).await)) };
                 // Run the read on the compute thread, because verifying and re-encoding about a thousand frames is
                 // slow, and must not delay appends.
-                io.spawner().apart(Box::pin(read)).await;
+                io.spawner().offload_blocking(Box::pin(read)).await;
                 told.await.unwrap_or(Ok(Vec::new())).unwrap_or_else(|error| {
                     if handle.set_unreadable(&error.to_string()) {
                         tracing::warn!(bucket = handle.log.bucket_id(), %error, "failed to read entries for another replica, which cannot catch up from this node until they are repaired from a third node. Check the disk and `sierradb cluster status`");
